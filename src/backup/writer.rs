@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use sterna_client::{Error, Outcome};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Result};
-use sterna_transfer::feed::{Feed, PageAhead, START};
+use sterna_transfer::feed::{Feed, START};
 use tokio::time::{Instant, sleep_until};
 
 use super::catalog::{
@@ -53,19 +53,15 @@ impl BackupWriter<'_> {
     /// Reads the keyspaces in turn until all are current, so that no position becomes too old for the change log.
     pub(super) async fn read(&mut self, copies: &mut [KeyspaceCopy]) -> Result<()> {
         let keyspaces = copies.len();
-        // The node reads the next page while the last one is compressed. Only one keyspace at a time does so, which limits the memory.
-        let mut ahead: Option<(usize, PageAhead)> = None;
-
         let mut is_current = false;
         while !is_current {
             is_current = true;
-            for (index, copy) in copies.iter_mut().enumerate() {
-                if copy.failure.is_some() || copy.feed.is_resting(keyspaces) {
+            for copy in copies.iter_mut().filter(|copy| copy.failure.is_none()) {
+                if copy.feed.is_resting(keyspaces) {
                     continue;
                 }
 
-                let begun = ahead.take_if(|(of, _)| *of == index).map(|(_, page)| page);
-                let page = match copy.feed.next_of(begun).await {
+                let page = match copy.feed.next().await {
                     Ok(page) => page,
                     Err(error) if self.skips_unreadable && error.outcome() != Outcome::Refused => {
                         self.discard(copy)
@@ -81,10 +77,6 @@ impl BackupWriter<'_> {
                     }
                     Err(error) => return Err(error.into()),
                 };
-                if !page.is_current && ahead.is_none() {
-                    ahead = Some((index, copy.feed.read_ahead()));
-                }
-
                 let text = page.text();
                 copy.format = copy.format.max(format_for(&text));
                 let written = self.write(copy, &text);

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::confined::check_is_inside;
-use crate::feed::{Feed, PageAhead, START};
+use crate::feed::{Feed, START};
 use crate::format::{Fields, Format};
 use crate::migrate::{EndpointArgs, Target};
 use crate::tables::has_tables;
@@ -144,13 +144,6 @@ struct Progress {
     skipped_rows: Vec<String>,
 }
 
-/// The feed of an export with `--all`.
-struct AllData {
-    feed: Feed,
-    /// The next page arrives while the last one is written.
-    ahead: Option<PageAhead>,
-}
-
 impl ExportArgs {
     async fn run_redis(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         if self.records || self.resume {
@@ -219,10 +212,7 @@ impl ExportArgs {
         }
         let mut feed = if self.all {
             let feed = Feed::new(&listing.client, &status, keyspace, begin, self.patience)?;
-            Some(AllData {
-                feed: feed.within_region().with_numbers(&status),
-                ahead: None,
-            })
+            Some(feed.within_region().with_numbers(&status))
         } else {
             None
         };
@@ -331,7 +321,7 @@ impl ExportArgs {
     async fn next(
         &self,
         listing: &mut Listing,
-        feed: &mut Option<AllData>,
+        feed: &mut Option<Feed>,
         progress: &mut Progress,
     ) -> Result<Vec<u8>> {
         if let Some(table) = &self.table {
@@ -350,12 +340,10 @@ impl ExportArgs {
             return Ok(text);
         }
 
-        let Some(AllData { feed, ahead }) = feed else {
+        let Some(feed) = feed else {
             return progress.add(&self.page(listing, progress).await?);
         };
-        let page = feed.next_of(ahead.take()).await?;
-        *ahead = (!page.is_current).then(|| feed.read_ahead());
-
+        let page = feed.next().await?;
         let text = page.text().into_bytes();
         progress.rows += u64::try_from(page.items.len()).unwrap_or_default();
         progress.bytes += u64::try_from(text.len()).unwrap_or_default();

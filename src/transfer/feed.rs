@@ -16,8 +16,9 @@ use sterna_core::{Consistency, Feature};
 use sterna_placement::MergePolicy;
 use sterna_wire::feed::BulkDeletion;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+use crate::page_limit::{PAGE_RECORDS_MAX, PAGE_RECORDS_MIN, PageCost, PageLimit};
 
 /// The position before all data.
 pub const START: &str = "start";
@@ -25,10 +26,6 @@ pub const START: &str = "start";
 pub const NOW: &str = "now";
 /// Bounds for the timeout of a request, so that a hung node leaves time for retries at others.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
-/// Records in the first page of a scan: few, so that it arrives in time over a slow link, or if a prefix selects few keys.
-const PAGE_RECORDS_MIN: usize = 100;
-/// Records per page once pages have grown. A page must hold all that clients write between two requests, and hide its round trip.
-const PAGE_RECORDS_MAX: usize = 10_000;
 /// Each page polls all partitions and carries their positions. With so many records for each, that is a small part of its cost.
 const PAGE_RECORDS_PER_PARTITION: usize = 6;
 /// A longer position is sent in the body. Many proxies take only 8 KiB for the head of a request.
@@ -49,7 +46,7 @@ pub struct Page {
     /// Whether the reader now has exactly what the keyspace has.
     pub is_current: bool,
     #[serde(default)]
-    is_behind: bool,
+    pub(crate) is_behind: bool,
     /// The flushes and deleted tables; see [`Feed::with_bulk_deletions`].
     #[serde(default)]
     pub bulk_deletions: Vec<BulkDeletion>,
@@ -61,44 +58,18 @@ pub struct Page {
 impl Page {
     /// The records, one in each line.
     pub fn text(&self) -> String {
-        let bytes = self.items.iter().map(|record| record.get().len() + 1).sum();
-        let mut text = String::with_capacity(bytes);
+        let mut text = String::with_capacity(self.bytes());
         text.extend(self.items.iter().flat_map(|record| [record.get(), "\n"]));
         text
     }
-}
 
-/// A page that is being read while its reader works on the one before. To drop it cancels the request.
-pub struct PageAhead(JoinSet<(Feed, Result<Page, Error>)>);
-
-/// How many records a feed asks for.
-#[derive(Clone, Copy)]
-struct PageLimit {
-    records: usize,
-    records_min: usize,
-    /// Pages grow while each takes less than this, including the reader's work and pauses.
-    quick: Duration,
-}
-
-impl PageLimit {
-    fn on_page(&mut self, page: &Page, elapsed: Duration) {
-        self.records = if page.is_current {
-            PAGE_RECORDS_MAX
-        } else if page.is_behind || elapsed < self.quick {
-            (self.records * 2).min(PAGE_RECORDS_MAX)
-        } else {
-            (self.records / 2).max(self.records_min)
-        };
-    }
-
-    /// The page may have been too large to arrive in time.
-    fn on_failure(&mut self) {
-        self.records = (self.records / 4).max(self.records_min);
+    /// The length of [`Self::text`].
+    fn bytes(&self) -> usize {
+        self.items.iter().map(|record| record.get().len() + 1).sum()
     }
 }
 
 /// Reads a keyspace page by page. If a node does not answer, it asks another one.
-#[derive(Clone)]
 pub struct Feed {
     /// The node that is asked next, with its region.
     node: (String, Client),
@@ -149,6 +120,12 @@ impl Feed {
             let records = usize::from(entry.partition_count) * PAGE_RECORDS_PER_PARTITION;
             records.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX)
         };
+        let first_limit = if position == START {
+            limit_min
+        } else {
+            PAGE_RECORDS_MAX
+        };
+
         Ok(Self {
             node: nearest(&client, status, keyspace)?,
             others: nodes(&client, status, keyspace)?
@@ -159,16 +136,7 @@ impl Feed {
             options: String::new(),
             parameters: String::new(),
             position: position.to_owned(),
-            limit: PageLimit {
-                records: if position == START {
-                    limit_min
-                } else {
-                    PAGE_RECORDS_MAX
-                },
-                records_min: limit_min,
-                // A page of twice the size then still leaves half of the timeout.
-                quick: request_timeout(patience) / 4,
-            },
+            limit: PageLimit::new(first_limit, limit_min, request_timeout(patience)),
             page_at: Instant::now(),
             barrier: Barrier::None,
             may_rewind: false,
@@ -258,9 +226,10 @@ impl Feed {
         let mut backoff = Backoff::new(self.patience);
         // Report an error that a node has sent in preference to a later connection error.
         let mut node_error = None;
-        let page = loop {
+        let (page, request_time) = loop {
+            let sent_at = Instant::now();
             let error = match self.fetch().await {
-                Ok(page) => break page,
+                Ok(page) => break (page, sent_at.elapsed()),
                 // Earlier releases do not know the parameter.
                 Err(failure) if self.may_rewind && failure.error.is_code("bad_query") => {
                     self.may_rewind = false;
@@ -286,31 +255,15 @@ impl Feed {
         };
         self.position.clone_from(&page.next);
         self.current_at = page.is_current.then(Instant::now);
-        self.limit.on_page(&page, self.page_at.elapsed());
+
+        let cost = PageCost {
+            bytes: page.bytes(),
+            request_time,
+            turn_time: self.page_at.elapsed(),
+        };
+        self.limit.on_page(&page, cost);
         self.page_at = Instant::now();
         Ok(page)
-    }
-
-    /// Begins to read the next page in a task. The feed stays at its position, and must not be changed before [`Self::next_of`].
-    pub fn read_ahead(&self) -> PageAhead {
-        let mut feed = self.clone();
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            let page = feed.next().await;
-            (feed, page)
-        });
-        PageAhead(task)
-    }
-
-    /// Like [`Self::next`], but takes the page that was read ahead, if there is one.
-    pub async fn next_of(&mut self, ahead: Option<PageAhead>) -> Result<Page, Error> {
-        if let Some(PageAhead(task)) = ahead
-            && let Some((feed, page)) = task.join_all().await.pop()
-        {
-            *self = feed;
-            return page;
-        }
-        self.next().await
     }
 
     async fn fetch(&mut self) -> Result<Page, Failure> {
@@ -331,7 +284,9 @@ impl Feed {
         };
         let query = format!(
             "{}limit={}{behind}{}",
-            self.options, self.limit.records, self.parameters
+            self.options,
+            self.limit.records(),
+            self.parameters
         );
         let reply = self.request(&query).await?;
         Ok(Page {
@@ -458,50 +413,4 @@ pub fn nodes(
         (node.region.clone(), client)
     });
     Ok(clients.collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const QUICK: Duration = Duration::from_secs(1);
-
-    fn limit(records: usize) -> PageLimit {
-        PageLimit {
-            records,
-            records_min: PAGE_RECORDS_MIN,
-            quick: QUICK,
-        }
-    }
-
-    #[test]
-    fn pages_grow_while_they_are_quick_or_the_reader_is_behind() {
-        let just_quick = Duration::from_millis(999);
-        for (before, elapsed, is_behind, is_current, after) in [
-            (400, just_quick, false, false, 800),
-            (400, QUICK, false, false, 200),
-            (400, QUICK, true, false, 800),
-            (400, QUICK, false, true, PAGE_RECORDS_MAX),
-            (6_400, just_quick, false, false, PAGE_RECORDS_MAX),
-            (150, QUICK, false, false, PAGE_RECORDS_MIN),
-        ] {
-            let page =
-                json!({"items": [], "next": "", "is_current": is_current, "is_behind": is_behind});
-            let page: Page = serde_json::from_str(&page.to_string()).unwrap();
-
-            let mut limit = limit(before);
-            limit.on_page(&page, elapsed);
-            assert_eq!(limit.records, after, "{before}, {elapsed:?}");
-        }
-    }
-
-    #[test]
-    fn failures_lead_back_to_the_smallest_page() {
-        let mut limit = limit(PAGE_RECORDS_MAX);
-        let limits = [(); 5].map(|()| {
-            limit.on_failure();
-            limit.records
-        });
-        assert_eq!(limits, [2_500, 625, 156, 100, 100]);
-    }
 }

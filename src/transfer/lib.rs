@@ -13,6 +13,7 @@ pub mod feed;
 mod format;
 mod import;
 mod migrate;
+mod page_limit;
 pub mod sender;
 pub mod tables;
 mod temporary;

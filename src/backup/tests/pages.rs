@@ -1,12 +1,8 @@
-//! How many requests a backup and an export take, and when they send them.
+//! How many requests a backup and an export take.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
-use sterna_client::Client;
 use sterna_test_fake::assert_contains;
-use sterna_transfer::feed::{Feed, START};
-use tokio::task::yield_now;
 
 use super::Setup;
 
@@ -36,24 +32,4 @@ async fn small_values_take_few_round_trips() {
         let requests = setup.fake.state().headers.len();
         assert!(requests < 40, "`{command}` has sent {requests} requests");
     }
-}
-
-#[tokio::test]
-async fn a_page_is_read_ahead_and_moves_the_position_only_when_it_is_taken() {
-    let setup = with_small_values(150).await;
-    let client = Client::new(&format!("http://{}", setup.fake.address())).unwrap();
-    let status = client.status().await.unwrap();
-    let mut feed = Feed::new(&client, &status, "default", START, Duration::from_secs(60)).unwrap();
-    let requests = || setup.fake.state().headers.len();
-
-    let before = requests();
-    let ahead = feed.read_ahead();
-    while requests() == before {
-        yield_now().await;
-    }
-    assert_eq!(feed.position, START);
-
-    let page = feed.next_of(Some(ahead)).await.unwrap();
-    assert_eq!((page.items.len(), feed.position.as_str()), (100, "100"));
-    assert_eq!(requests(), before + 1);
 }
