@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::mem;
 use std::time::Duration;
 
-use futures_util::future::{join, try_join_all};
+use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
 use serde_json::json;
 use sterna_command::{CommandError, Result, clock};
@@ -17,8 +17,6 @@ use sterna_transfer::sender::{RecordError, Row};
 use sterna_transfer::tables::{definitions, row_key};
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
-use tokio::task::yield_now;
-use tokio::time::Instant;
 
 use super::fill::Fills;
 use super::{Job, RestoreArgs, tables};
@@ -26,9 +24,6 @@ use crate::catalog::records;
 use crate::reader::Reader;
 use crate::selection::Selection;
 use crate::summary::Summary;
-
-/// How long a restore parses before it handles the responses to its requests.
-const PARSING_SLICE: Duration = Duration::from_micros(500);
 
 /// The records of a keyspace that were sent.
 #[derive(Default)]
@@ -317,23 +312,49 @@ impl Job<'_> {
         mut send: impl AsyncFnMut(Vec<Row>) -> Result<Vec<RecordError>>,
     ) -> Result<Written> {
         let entries = self.chain.iter();
-        let all = entries.flat_map(|(folder, entry)| records(reader, folder, entry, bar));
-        let mut rounds = Rounds {
-            job: self,
-            summary,
-            records: all.map(|record| record.map_err(reader.store.error("read", ""))),
-            number: 0,
-            written: Written::default(),
-        };
-        rounds.written.count += definitions(&summary.tables).len() as u64;
+        let mut all = entries.flat_map(|(folder, entry)| records(reader, folder, entry, bar));
+        let mut number = 0;
+        let mut written = Written::default();
+        written.count += definitions(&summary.tables).len() as u64;
 
-        let mut rows = rounds.next().await?;
-        while !rows.is_empty() {
-            let (refused, next) = join(send(rows), rounds.next()).await;
-            rounds.written.refused.extend(refused?);
-            rows = next?;
+        loop {
+            let mut rows = Vec::new();
+            let mut bytes = 0;
+            while !self.sender.is_full(rows.len(), bytes)
+                && let Some(record) = all.next()
+            {
+                let record = record.map_err(reader.store.error("read", ""))?;
+                let Some(record) = record.filter(|record| self.keys.contains(record)) else {
+                    continue;
+                };
+                number += 1;
+                let Some(mut record) = summary.surviving(number, record)? else {
+                    continue;
+                };
+                if self.is_erased(&record) {
+                    written.erased += 1;
+                    continue;
+                }
+                if let Some(name) = &self.new_name {
+                    record.key = name.clone();
+                }
+
+                written.count += 1;
+                written.expired += u64::from(record.change.has_expired(clock::wall()));
+                let item = serde_json::to_string(&record).map_err(io::Error::from)?;
+                bytes += item.len();
+                rows.push(Row {
+                    line: number,
+                    key: Blob(row_key(&record)),
+                    item,
+                });
+            }
+
+            if rows.is_empty() {
+                return Ok(written);
+            }
+            written.refused.extend(send(rows).await?);
         }
-        Ok(rounds.written)
     }
 
     /// Stops the restore if a row is refused.
@@ -373,67 +394,6 @@ impl Job<'_> {
              to begin again, repeat the command in the same region{how}",
             self.target.keyspace.name
         ))
-    }
-}
-
-/// Parses the saved records of a keyspace into rounds.
-struct Rounds<'a, 'j, I> {
-    job: &'a Job<'j>,
-    summary: &'a Summary,
-    records: I,
-    /// How many selected records were read.
-    number: u64,
-    written: Written,
-}
-
-impl<I: Iterator<Item = Result<Option<ChangeRecord>>>> Rounds<'_, '_, I> {
-    /// The next round, which is empty at the end. The round before it is sent meanwhile, by the same task.
-    async fn next(&mut self) -> Result<Vec<Row>> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        let mut yielded_at = Instant::now();
-
-        while !self.job.sender.is_full(rows.len(), bytes)
-            && let Some(record) = self.records.next()
-        {
-            if let Some(row) = self.row_of(record?)? {
-                bytes += row.item.len();
-                rows.push(row);
-            }
-
-            if yielded_at.elapsed() >= PARSING_SLICE {
-                yield_now().await;
-                yielded_at = Instant::now();
-            }
-        }
-        Ok(rows)
-    }
-
-    /// Counts a record, and returns its row if it is to be sent.
-    fn row_of(&mut self, record: Option<ChangeRecord>) -> Result<Option<Row>> {
-        let Some(record) = record.filter(|record| self.job.keys.contains(record)) else {
-            return Ok(None);
-        };
-        self.number += 1;
-
-        let Some(mut record) = self.summary.surviving(self.number, record)? else {
-            return Ok(None);
-        };
-        if self.job.is_erased(&record) {
-            self.written.erased += 1;
-            return Ok(None);
-        }
-        if let Some(name) = &self.job.new_name {
-            record.key = name.clone();
-        }
-
-        self.written.count += 1;
-        self.written.expired += u64::from(record.change.has_expired(clock::wall()));
-        Ok(Some(Row {
-            line: self.number,
-            key: Blob(row_key(&record)),
-            item: serde_json::to_string(&record).map_err(io::Error::from)?,
-        }))
     }
 }
 
