@@ -70,6 +70,12 @@ impl RestoreArgs {
         if missing.is_empty() {
             return Ok(());
         }
+        if let Some(target) = &self.target {
+            return Err(CommandError::usage(format!(
+                "--as needs a keyspace that exists, and the cluster has no `{target}`. Create it with `sterna keyspace create`, or add \
+                 these lines to the topology file and run `sterna topology apply FILE`. Then repeat this command:\n{missing}"
+            )));
+        }
         Err(CommandError::usage(format!(
             "the cluster lacks keyspaces. If it is new, add --rebuild, which brings back all keyspaces and the tokens. Otherwise create \
              them with `sterna keyspace create`, or add these lines to its topology file and run `sterna topology apply FILE`. Then \

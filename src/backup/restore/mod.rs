@@ -108,7 +108,7 @@ pub struct RestoreArgs {
     /// Whether --before has set `keyspace`. Only one that the user has named allows a restore that does nothing but delete.
     #[arg(skip)]
     is_keyspace_implied: bool,
-    /// Write it to this keyspace
+    /// Write it to this keyspace, which must exist
     #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
     target: Option<String>,
     /// Give the table that --key selects this name, and leave the present one as it is. If that name is taken, --replace is needed

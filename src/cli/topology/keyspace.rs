@@ -64,6 +64,9 @@ enum Action {
         name: String,
         #[command(flatten)]
         settings: Settings,
+        /// Only for the advice. Without it, clap would suggest `--regions`.
+        #[arg(long, hide = true, value_parser = |_: &str| Err::<u16, _>("use `sterna keyspace grow NAME --partitions N`"))]
+        partitions: Option<u16>,
     },
     /// Give a keyspace more partitions, so that more nodes share its work
     ///
@@ -301,7 +304,7 @@ impl KeyspaceCommandArgs {
                 }
                 (name, after)
             }
-            Action::Set { name, settings } => {
+            Action::Set { name, settings, .. } => {
                 let options = settings.options();
                 if options.is_empty() {
                     return Err(CommandError::usage(

@@ -264,8 +264,13 @@ async fn a_growth_needs_all_regions_can_be_aborted_and_keeps_sessions_siblings_a
         &["nothing to change"],
     );
     cluster.succeed("us-1", "backup backups");
+    let restore = "restore backups --keyspace default --as restored";
+    assert_has(
+        &cluster.expect(2, "us-1", restore),
+        &["the cluster has no `restored`", "name = \"restored\""],
+    );
     cluster.succeed("us-1", "keyspace create restored --siblings");
-    cluster.succeed("us-1", "restore backups --keyspace default --as restored");
+    cluster.succeed("us-1", restore);
     for keyspace in ["default", "restored"] {
         cluster.expect(1, "us-1", &format!("get deleted -k {keyspace}"));
         assert_eq!(

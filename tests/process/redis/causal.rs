@@ -67,6 +67,10 @@ async fn no_reply_comes_before_its_post() {
 
     assert_has(&cluster.succeed("ap-1", "keyspace list"), &["causal redis"]);
     assert_has(
+        &cluster.expect(2, "us-1", "keyspace set redis --partitions 2"),
+        &["use `sterna keyspace grow"],
+    );
+    assert_has(
         &cluster.succeed("us-1", "keyspace grow redis --partitions 2 --dry-run"),
         &["causal order holds only between keys with a common {tag}"],
     );
