@@ -411,6 +411,32 @@ fn a_power_failure_at_any_step_of_a_replacement_loses_nothing_and_revives_nothin
 }
 
 #[test]
+fn a_copy_does_not_wait_for_ever_behind_its_own_tables() {
+    let model = Model::new();
+    let records = model.records();
+    let rng = &mut seeded_rng();
+    model.engine.commit(marker(), Tail::default()).unwrap();
+    model.engine.flush().unwrap();
+
+    // The pieces of a copy do not overlap, so they form one run, however many they are. The next piece waits while the level is crowded.
+    let mut copied = Rows::new();
+    for piece in 0..50 {
+        let (name, value) = (vec![5, piece], random_value(rng, 100));
+        let row = (Slice::new(&name), Slice::new(&value));
+        Replacement(&records).add_rows([row].into_iter()).unwrap();
+        copied.insert(name, value);
+
+        if records.is_top_crowded() {
+            assert!(records.compact_due(usize::MAX).unwrap());
+            assert!(!records.is_top_crowded(), "after piece {piece}");
+        }
+    }
+
+    model.engine.refresh().unwrap();
+    assert!(rows_in(&model.engine.snapshot(), RECORDS, &Span::prefix(&[5])) == copied);
+}
+
+#[test]
 fn new_keys_are_no_garbage_but_overwritten_and_deleted_ones_are() {
     let percent_of_garbage = |model: &Model| {
         let records = model.records();

@@ -60,7 +60,7 @@ impl Disk {
 
 /// An engine without threads, beside what it should have.
 pub(super) struct Model {
-    engine: Engine,
+    pub(super) engine: Engine,
     rows: BTreeMap<Vec<u8>, Bytes>,
     rng: fastrand::Rng,
     directory: TempDir,
