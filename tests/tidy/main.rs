@@ -254,7 +254,8 @@ fn crates_contain_the_files_that_they_need() {
 }
 
 fn documents() -> Vec<String> {
-    let folders = ["docs", "deploy", "examples"].map(|folder| files(folder, "md"));
+    let folders = ["benches", "deploy", "docs", "examples", "src", "tests"];
+    let folders = folders.map(|folder| files(folder, "md"));
     let top = [
         "ARCHITECTURE.md",
         "CHANGELOG.md",
