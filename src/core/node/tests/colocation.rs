@@ -288,6 +288,26 @@ fn leaders_spread_under_steady_writes_to_all_regions_and_fail_none() {
 }
 
 #[test]
+fn a_leader_stays_while_held_writes_would_run_out_of_time() {
+    for (timeout, expected) in [(400 * MILLISECOND, [A, B, A]), (2 * SECOND, SPREAD)] {
+        let cluster = &mut start(add_region);
+        cluster.delay = 100 * MILLISECOND;
+        assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
+
+        cluster.timeout = timeout;
+        let mut requests = second_with_writes_to_all_regions(cluster);
+        cluster.input(A, Input::Utilisation(100));
+        for _ in 0..4 {
+            requests.extend(second_with_writes_to_all_regions(cluster));
+        }
+        assert_eq!(leaders(cluster), expected);
+
+        assert_written(cluster, requests);
+        assert_eq!(leaders(cluster), SPREAD);
+    }
+}
+
+#[test]
 fn leaders_stay_spread_in_a_larger_region_and_before_the_upgrade_is_finished() {
     let larger = &mut start(|layout| layout.nodes.extend([(D, US)]));
     assert_eq!(load(larger, ENTRIES, 10), SPREAD);

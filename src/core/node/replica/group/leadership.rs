@@ -130,8 +130,10 @@ impl Replica {
             && leading.has_writes_for_regions(step)
         {
             // Under steady load, some write always waits. To relieve a node is worth a delay of the next ones, but larger batches are not.
-            if host != Some(node_of(successor)) {
-                leading.drain();
+            let is_joining = host == Some(node_of(successor));
+            if !is_joining && leading.drain(step) {
+                // Otherwise all partitions would hold back their writes, although only some may move in this tick.
+                step.services.count_transfer();
             }
             return;
         }

@@ -9,18 +9,40 @@ use crate::request::Consistency;
 
 use super::Leading;
 
-impl Leading<'_> {
-    /// Whether a transfer would leave a write without an outcome. Queued writes do not count: the successor gets them.
-    pub(crate) fn has_writes_for_regions(&self, step: &StepContext<'_>) -> bool {
-        let mut proposed = self.proposed.tickets().map(|it| step.request(it));
+/// New writes are held back only while the earlier ones have used less than one of so many parts of their timeouts. So a held write
+/// keeps enough time for its own wait.
+const TIMEOUT_PARTS: u32 = 4;
 
-        self.leader.region_waits.has_committed_writes()
-            || proposed.any(|pending| self.awaits_regions(pending, step))
+impl Leading<'_> {
+    /// Whether a transfer would leave a write without an outcome.
+    pub(crate) fn has_writes_for_regions(&self, step: &StepContext<'_>) -> bool {
+        self.writes_for_regions(step).next().is_some()
     }
 
     /// Accepts no new writes at `all_regions` until the next tick. Their nodes send them again, and other requests go on.
-    pub(crate) fn drain(&mut self) {
-        self.leader.is_draining = true;
+    ///
+    /// Returns `false`, and does nothing, while another region is too slow for that.
+    pub(crate) fn drain(&mut self, step: &StepContext<'_>) -> bool {
+        let is_young = |write: &Pending| {
+            let timeout = write.timeout_at.since(write.arrived);
+            step.clocks.time.since(write.arrived) < timeout / TIMEOUT_PARTS
+        };
+
+        let are_quick = self.writes_for_regions(step).all(is_young);
+        self.leader.is_draining = are_quick;
+        are_quick
+    }
+
+    /// The writes that wait for other regions, or will once they commit. Queued writes do not count: a successor would get them.
+    fn writes_for_regions<'a>(
+        &'a self,
+        step: &'a StepContext<'_>,
+    ) -> impl Iterator<Item = &'a Pending> {
+        let committed = self.leader.region_waits.committed_writes();
+        let proposed = self.proposed.tickets();
+        let waiting = proposed.filter(|it| self.awaits_regions(step.request(*it), step));
+
+        committed.chain(waiting).map(|it| step.request(it))
     }
 
     /// Whether a request is a write that is answered only when other regions have it.

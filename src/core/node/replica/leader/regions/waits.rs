@@ -70,9 +70,10 @@ impl RegionWaits {
         !self.outgoing.is_empty()
     }
 
-    /// Whether a write is committed here, and waits until other regions have it.
-    pub(crate) fn has_committed_writes(&self) -> bool {
-        self.outgoing.iter().any(OutgoingWait::is_write)
+    /// The writes that are committed here, and wait until other regions have them.
+    pub(crate) fn committed_writes(&self) -> impl Iterator<Item = Ticket> {
+        let writes = self.outgoing.iter().filter(|wait| wait.is_write());
+        writes.map(|wait| wait.ticket)
     }
 
     pub(crate) fn has_writes(&self, requests: &Requests) -> bool {
