@@ -240,7 +240,7 @@ impl Feed {
                     failure.error
                 }
             };
-            self.limit.on_failure();
+            self.limit.on_failure(sent_at.elapsed());
             if matches!(error, Error::Server { .. }) || error.outcome() == Outcome::Refused {
                 node_error = Some(error.clone());
             }

@@ -68,27 +68,29 @@ impl PageLimit {
         self.records = records.clamp(self.records_min, PAGE_RECORDS_MAX);
     }
 
-    /// The page may have been too large to arrive in time. The next request goes to another node, which may be farther away.
-    pub(crate) fn on_failure(&mut self) {
-        self.records = (self.records / 4).max(self.records_min);
+    pub(crate) fn on_failure(&mut self, request_time: Duration) {
+        // The page may have been too large to arrive in time, and each such attempt uses up the reader's patience. A quick refusal says
+        // nothing about the size, and a reader of a busy cluster needs its large pages to keep up.
+        if request_time >= self.timeout / 2 {
+            self.records = self.records_min;
+        }
+
+        // The next request goes to another node, which may be farther away.
         self.round_trip = Duration::MAX;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn limit(records: usize) -> PageLimit {
         PageLimit::new(records, PAGE_RECORDS_MIN, Duration::from_secs(4))
     }
 
-    fn page(is_behind: bool, is_current: bool) -> Page {
-        let page =
-            json!({"items": [], "next": "", "is_current": is_current, "is_behind": is_behind});
-        serde_json::from_str(&page.to_string()).unwrap()
+    /// A page of a scan that has all changes so far.
+    fn page() -> Page {
+        serde_json::from_str(r#"{"items": [], "next": "", "is_current": false}"#).unwrap()
     }
 
     fn cost(bytes: usize, time: Duration) -> PageCost {
@@ -111,7 +113,7 @@ mod tests {
 
             left -= records;
             if left > 0 {
-                limit.on_page(&page(false, false), cost(records * record_bytes, time));
+                limit.on_page(&page(), cost(records * record_bytes, time));
             }
         }
         (limit.records, total)
@@ -137,10 +139,10 @@ mod tests {
             (SMALL_PAGE_BYTES, 20, 400),
         ] {
             let mut limit = limit(200);
-            limit.on_page(&page(false, false), cost(0, Duration::from_millis(10)));
+            limit.on_page(&page(), cost(0, Duration::from_millis(10)));
 
             let time = Duration::from_millis(millis);
-            limit.on_page(&page(false, false), cost(bytes, time));
+            limit.on_page(&page(), cost(bytes, time));
             assert_eq!(limit.records, after, "{bytes}, {time:?}");
         }
     }
@@ -156,19 +158,24 @@ mod tests {
             (150, 1_000, false, false, PAGE_RECORDS_MIN),
         ] {
             let mut limit = limit(before);
+            let mut page = page();
+            page.is_behind = is_behind;
+            page.is_current = is_current;
+
             let time = Duration::from_millis(millis);
-            limit.on_page(&page(is_behind, is_current), cost(0, time));
+            limit.on_page(&page, cost(0, time));
             assert_eq!(limit.records, after, "{before}, {time:?}");
         }
     }
 
     #[test]
-    fn failures_lead_back_to_the_smallest_page() {
+    fn only_a_slow_failure_leads_back_to_the_smallest_page() {
         let mut limit = limit(PAGE_RECORDS_MAX);
-        let limits = [(); 5].map(|()| {
-            limit.on_failure();
-            limit.records
-        });
-        assert_eq!(limits, [2_500, 625, 156, 100, 100]);
+
+        limit.on_failure(Duration::from_millis(1_999));
+        assert_eq!(limit.records, PAGE_RECORDS_MAX);
+
+        limit.on_failure(Duration::from_secs(2));
+        assert_eq!(limit.records, PAGE_RECORDS_MIN);
     }
 }
