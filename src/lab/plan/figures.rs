@@ -11,18 +11,33 @@ use super::pace::P99_SAMPLES_MIN;
 
 /// Prints the reads and writes. The page has the rest.
 pub(super) fn print(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Write) -> Result<()> {
-    let has_p99 = figures.iter().any(|it| it.p99_ms.is_some());
-    let cell = |figure: &Figure<'_>| {
-        let median = figure.median_ms?;
-        let limit = figure.limit_ms;
-        if !has_p99 {
-            return Some(format!("{median:.1} ({limit:.1})"));
-        }
+    let median = |it: &Figure<'_>| Some(format!("{:.1} ({:.1})", it.median_ms?, it.limit_ms));
+    print_table("median ms (links alone)", regions, figures, median, out)?;
 
-        let p99 = or_dash(figure.p99_ms.map(|ms| format!("{ms:.1}")));
-        Some(format!("{median:.1} / {p99} ({limit:.1})"))
-    };
+    // Scripts may read the table of medians, so the p99 has one of its own.
+    if figures.iter().any(|it| it.p99_ms.is_some()) {
+        let p99 = |it: &Figure<'_>| Some(format!("{:.1}", it.p99_ms?));
+        print_table("p99 ms", regions, figures, p99, out)?;
+    }
 
+    let fewest = figures.iter().map(|it| it.samples).min().unwrap_or(0);
+    write!(out, "\nEach figure has at least {fewest} samples.")?;
+    if fewest < P99_SAMPLES_MIN {
+        write!(
+            out,
+            " A p99 needs {P99_SAMPLES_MIN}: ask for them with --samples."
+        )?;
+    }
+    Ok(writeln!(out)?)
+}
+
+fn print_table(
+    title: &str,
+    regions: &[&str],
+    figures: &[Figure<'_>],
+    cell: impl Fn(&Figure<'_>) -> Option<String>,
+    out: &mut dyn Write,
+) -> Result<()> {
     let rows = figures.chunks(regions.len()).filter_map(|round| {
         let case = round.first()?.case;
         let Case { level, other, .. } = case;
@@ -36,25 +51,10 @@ pub(super) fn print(regions: &[&str], figures: &[Figure<'_>], out: &mut dyn Writ
         Some(row)
     });
 
-    let title = if has_p99 {
-        "median / p99 ms (links alone)"
-    } else {
-        "median ms (links alone)"
-    };
     let columns = Vec::from_iter(regions.iter().map(|region| format!(">{region}")));
     let headers = [title]
         .into_iter()
         .chain(columns.iter().map(String::as_str));
     writeln!(out)?;
-    write(out, &Vec::from_iter(headers), rows)?;
-
-    let fewest = figures.iter().map(|it| it.samples).min().unwrap_or(0);
-    write!(out, "\nEach figure has at least {fewest} samples.")?;
-    if fewest < P99_SAMPLES_MIN {
-        write!(
-            out,
-            " A p99 needs {P99_SAMPLES_MIN}: ask for them with --samples."
-        )?;
-    }
-    Ok(writeln!(out)?)
+    write(out, &Vec::from_iter(headers), rows)
 }

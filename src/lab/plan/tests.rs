@@ -77,14 +77,19 @@ fn the_table_has_a_p99_only_where_a_figure_has_one() {
     };
 
     let all = print(300, 300);
-    assert!(all.contains("151.0 / 297.0 (0.0)"), "{all}");
+    let (medians, p99s) = all.split_once("p99 ms").unwrap();
+    assert_eq!(medians.matches("151.0 (0.0)").count(), 2, "{all}");
+    assert_eq!(p99s.matches("297.0").count(), 2, "{all}");
     assert!(all.ends_with("at least 300 samples.\n"), "{all}");
 
     let some = print(300, 299);
-    assert!(some.contains("150.0 / - (0.0)"), "{some}");
+    assert_eq!(some.matches("297.0").count(), 1, "{some}");
 
     let none = print(299, 299);
-    assert!(none.contains("median ms") && !none.contains('/'), "{none}");
+    assert!(
+        none.contains("median ms") && !none.contains("p99 ms"),
+        "{none}"
+    );
     assert!(none.contains("299 samples. A p99 needs 300"), "{none}");
 }
 
