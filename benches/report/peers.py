@@ -5,6 +5,7 @@ import math
 from collections.abc import Iterator, Sequence
 
 from harness.cluster import Cluster
+from harness.resp import Connection
 from harness.servers import Etcd, Kvrocks, Redis, Server
 from harness.topologies import EXAMPLES, cluster_like
 from harness.workspace import HOST, Workspace
@@ -14,6 +15,7 @@ from report.results import Row
 CLIENTS = 64
 FULL_LOAD_S = 3
 GATHER_TRIES = 10
+REDIS_KEYS = 100_000
 REDIS_CLIENTS = 50
 SYNCING = "--appendonly yes --appendfsync always"
 
@@ -57,7 +59,14 @@ def three_nodes(setup: Setup, may_gather: bool) -> Iterator[Row]:
             raise RuntimeError(f"{leading_nodes(cluster)} nodes lead partitions instead of {wanted}")
 
         name = f"Sterna, leaders {'gathered' if may_gather else 'spread'}"
-        yield from writes_and_reads(setup, name, "sterna", cluster.members, ports)
+        rows = writes_and_reads(setup, name, "sterna", cluster.members, ports)
+        writes = next(rows)
+
+        # A node that gets too busy lets the leaders spread again.
+        if leading_nodes(cluster) != wanted:
+            raise RuntimeError(f"the leaders have moved while the writes of '{name}' were measured")
+        yield writes
+        yield from rows
 
 
 def leading_nodes(cluster: Cluster) -> int:
@@ -92,9 +101,14 @@ def redis(setup: Setup) -> Iterator[Row]:
 
 
 def redis_benchmark(setup: Setup, name: str, port: int) -> Row:
+    # Random writes alone would leave most keys missing, and a GET of a missing key is cheaper.
+    with Connection(port) as connection:
+        for first in range(0, REDIS_KEYS, 1000):
+            connection.call([(b"SET", b"key:%012d" % key, b"x" * 100) for key in range(first, first + 1000)])
+
     figures: dict[str, float] = {}
     for suffix, pipeline, requests in [("", 1, 40_000), (", pipelined", 16, 200_000)]:
-        load = f"-t set,get -d 100 -r 100000 -c {REDIS_CLIENTS} -P {pipeline} -n {math.ceil(requests * setup.scale)}"
+        load = f"-t set,get -d 100 -r {REDIS_KEYS} -c {REDIS_CLIENTS} -P {pipeline} -n {math.ceil(requests * setup.scale)}"
         output = output_of(setup.find("redis-benchmark") or "redis-benchmark", *f"-h {HOST} -p {port} --csv {load}".split())
         figures |= {line["test"] + suffix: float(line["rps"]) for line in csv.DictReader(output.splitlines())}
     return Row("redis", name, figures)
