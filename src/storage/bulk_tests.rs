@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use fjall::Slice;
 use fjall::config::PartitioningPolicy;
+use fjall::{AbstractTree as _, Slice};
 use sterna_core::node::{Input, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{StateMachine, audit, spans};
 use sterna_core::{ColumnFamily, Memory, PartitionId, Read, Span};
@@ -434,6 +434,22 @@ fn a_copy_does_not_wait_for_ever_behind_its_own_tables() {
 
     model.engine.refresh().unwrap();
     assert!(rows_in(&model.engine.snapshot(), RECORDS, &Span::prefix(&[5])) == copied);
+}
+
+#[test]
+fn tables_that_the_engine_has_compacted_go_when_its_old_versions_are_forgotten() {
+    let model = Model::new();
+    let records = model.records();
+    let row = (Slice::new(&[5]), Slice::new(b"value"));
+    Replacement(&records).add_rows([row].into_iter()).unwrap();
+
+    // The engine's worker compacts like this, for readers that might need old versions.
+    let engine_tree = &records.tree.keyspace.tree;
+    engine_tree.major_compact(TABLE_BYTES, 0).unwrap();
+    assert!(unlisted_table_bytes(&records) > 0);
+
+    records.tree.forget_old_versions().unwrap();
+    assert_eq!(unlisted_table_bytes(&records), 0);
 }
 
 #[test]

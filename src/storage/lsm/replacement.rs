@@ -38,11 +38,7 @@ impl Replacement<'_> {
 
             let tables = tree.current_version().iter_tables().cloned().collect();
             tree.drop_range::<&[u8], _>(span.bounds())?;
-
-            // The engine's history of versions would keep the files.
-            let directory = compactor.tree.keyspace.path();
-            tree.get_version_history_lock()
-                .maintenance(directory, NO_READERS)?;
+            compactor.tree.forget_old_versions()?;
 
             dispose_of_compacted(tables, &compactor.tree.disposal);
             Ok(())

@@ -99,6 +99,15 @@ impl Tree {
         Ok(tree.current_version().id() != version)
     }
 
+    /// Ends the engine's history of versions, which keeps the files of their tables. Readers have their own [views](super::View).
+    ///
+    /// Our flushes and compactions do this, too. But dropping tables does not, and neither does a compaction by the engine's worker. If
+    /// that is the last change of an idle tree, its old files stay.
+    pub(crate) fn forget_old_versions(&self) -> Result<()> {
+        let mut history = self.keyspace.tree.get_version_history_lock();
+        Ok(history.maintenance(self.keyspace.path(), NO_READERS)?)
+    }
+
     /// Reads whole levels, and returns about how much their compaction would write.
     pub(crate) fn measure_compaction(&self, levels: RangeInclusive<u8>) -> Result<u64> {
         let version = self.keyspace.tree.current_version();

@@ -20,7 +20,7 @@ use super::purge_order::PurgeStep;
 use super::scrub::POSITION_FILE;
 use super::writer::WriteRequest;
 use crate::database::journal;
-use crate::disk::{DiskCall, Error, STORE, file, real_path, watched};
+use crate::disk::{DiskCall, Error, STORE, engine_error, file, real_path, watched};
 use crate::lsm::{Compactor, TreePurge};
 use crate::mutex::lock;
 use crate::open::unused_directories;
@@ -264,7 +264,7 @@ impl Purge<'_> {
         Ok(())
     }
 
-    /// Waits until the files of compacted tables are gone. Snapshots keep them.
+    /// Waits until the files of compacted tables are gone. Snapshots keep them, and so may the engine.
     fn await_old_tables(&self, compactor: &Compactor) -> Step {
         let directory = compactor.tree.keyspace.path().join("tables");
         let list = || -> io::Result<BTreeSet<u64>> {
@@ -286,6 +286,9 @@ impl Purge<'_> {
                     file::sync_directory(&directory)
                 })?);
             }
+
+            let forget = || compactor.tree.forget_old_versions();
+            watched(DiskCall::Background, forget).map_err(engine_error("delete old tables"))?;
 
             self.store.shared.pins.release(self.store.written_bytes());
             self.pause(POLL_PAUSE)?;
