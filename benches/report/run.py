@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one build of Sterna beside its peers, and writes the tables and pictures of docs/benchmarks.md.
 
-Needs Linux, Python 3.11, redis-benchmark, and sterna-load, which `cargo build --profile dist --workspace` puts beside BINARY.
+Needs Linux, Python 3.11, redis-benchmark, and sterna-load, which `cargo build --release --workspace` puts beside BINARY.
 The peers are etcd, redis-server, valkey-server and kvrocks. The page names those that are neither beside BINARY nor in PATH.
 The results are saved after each turn. Naming sections replaces only these, and needs the build that has measured the others.
 The exit code is 1 if a turn has failed.
@@ -67,7 +67,7 @@ def main() -> bool:
 
 def parse_arguments() -> argparse.Namespace:
     parser = make_parser(__doc__, "sections", {name: plan.turn for name, plan in SECTIONS.items()})
-    parser.add_argument("binary", metavar="BINARY", nargs="?", type=program, help="a build of sterna with `--profile dist`")
+    parser.add_argument("binary", metavar="BINARY", nargs="?", type=program, help="a build of sterna with `--release` or `--profile dist`")
     parser.add_argument("sections", metavar="SECTION", nargs="*", default=[], help="default: all")
     parser.add_argument("--turns", type=int, default=3, help="default: 3")
     parser.add_argument("--scale", type=positive, default=1, help="multiplies sizes and times, which the page then says")
