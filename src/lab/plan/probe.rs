@@ -126,6 +126,23 @@ impl<'a> Probes<'a> {
         let reads = remote
             .chain(local)
             .map(async |(pool, level)| pool.with(async |it| it.read("0", level).await).await);
+        try_join_all(reads).await?;
+
+        self.find_remote_leaders(leader).await
+    }
+
+    /// Reads each key once at `all_regions`. The first such read of a partition takes a second round trip, in which its leader finds the
+    /// leaders of the other regions. A running cluster has that behind it, but among a few hundred samples it would be the p99.
+    async fn find_remote_leaders(&self, node: &NodeDescriptor) -> Result<()> {
+        if !self.protocol.reads_at(AllRegions) {
+            return Ok(());
+        }
+
+        let pool = self.pool(node, self.protocol.keyspace());
+        let reads = (0..KEYS).map(async |key| {
+            let key = key.to_string();
+            pool.with(async |it| it.read(&key, AllRegions).await).await
+        });
         try_join_all(reads).await.map(drop)
     }
 
