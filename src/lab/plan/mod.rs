@@ -47,8 +47,8 @@ const NAME_BYTES_MAX: usize = 50;
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
 ///
-/// Each figure has its median, and also its p99 if it has at least 300 samples. With up to five regions, the plan takes that many by
-/// default, which needs about two minutes for three regions. Where they would need over four minutes, it runs as with --seconds 90.
+/// Each figure has its median, and also its p99 if it has at least 300 samples. With up to three regions, the plan takes that many by
+/// default, which needs up to six minutes. With more regions, it runs as with --seconds 90.
 ///
 /// The exit code is 1 if a request fails while latency is measured. If you give an option for the traffic, it is also 1 if the traffic
 /// cannot be measured.
@@ -66,7 +66,7 @@ pub(super) struct PlanArgs {
     /// The protocol whose waits are measured. The traffic is always measured with HTTP
     #[arg(long, value_enum, default_value_t = Protocol::Http)]
     protocol: Protocol,
-    /// Take this many samples for each figure, at 150 requests a second. A p99 needs 300
+    /// Take this many samples for each figure, at 50 requests a second. A p99 needs 300
     #[arg(long, conflicts_with = "seconds", value_parser = clap::value_parser!(u32).range(i64::from(SAMPLES_MIN)..), value_name = "N")]
     samples: Option<u32>,
     /// Measure the waits for about this long, at 30 requests a second. Measuring the traffic adds a quarter of this time

@@ -7,14 +7,15 @@ use std::time::Duration;
 pub(super) const P99_SAMPLES_MIN: usize = 300;
 /// The time for the waits if the samples for a p99 would take longer than [`DEFAULT_TIME_MAX`].
 pub(super) const DEFAULT_SECONDS: u64 = 90;
-/// Enough for a p99 of each figure with five regions.
-const DEFAULT_TIME_MAX: Duration = Duration::from_mins(4);
+/// Enough for a p99 of each figure with three regions.
+const DEFAULT_TIME_MAX: Duration = Duration::from_mins(5);
 /// One for each node of a region.
 pub(super) const SAMPLES_MIN: u32 = 3;
 /// Requests a second in a plan of a given time. Even a slow machine stays idle.
 const TIMED_RATE: u32 = 30;
-/// Requests a second in a plan of a given number of samples. Three regions then have their p99 in about [`DEFAULT_SECONDS`].
-const COUNTED_RATE: f64 = 150.0;
+/// Requests a second in a plan of a given number of samples. All nodes sync each write to the one disk of this machine, so at a much
+/// higher rate the writes wait for each other: on two processors, 150 a second raise the median from 4 to over 12 ms.
+const COUNTED_RATE: f64 = 50.0;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Pace {

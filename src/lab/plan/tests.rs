@@ -94,17 +94,17 @@ fn the_table_has_a_p99_only_where_a_figure_has_one() {
 }
 
 #[test]
-fn the_default_gives_a_p99_for_up_to_five_regions() {
-    let pace = |regions| {
-        let rounds = rounds(&line(&vec![0; regions]).regions, Http);
+fn the_default_gives_a_p99_for_up_to_three_regions() {
+    let pace = |regions, protocol| {
+        let rounds = rounds(&line(&vec![0; regions]).regions, protocol);
         let figures = rounds.iter().flatten().count();
         let pace = parse("plan a b").unwrap().pace(figures);
         (pace.samples, pace.time(figures).as_secs())
     };
 
-    assert_eq!(pace(3), (P99_SAMPLES_MIN, 96));
-    assert_eq!(pace(5), (P99_SAMPLES_MIN, 240));
-    assert_eq!(pace(6), (16, 89));
+    // HTTP has the most figures, and tables have the fewest.
+    assert_eq!(pace(3, Http), (P99_SAMPLES_MIN, 288));
+    assert_eq!(pace(4, Dynamodb), (51, 88));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn the_user_gives_either_the_time_or_the_samples() {
 
     assert_eq!(pace("plan a b --seconds 90"), at(56, 30.0));
     assert_eq!(pace("plan a b --seconds 0"), at(3, 30.0));
-    assert_eq!(pace("plan a b --samples 3"), at(3, 150.0));
+    assert_eq!(pace("plan a b --samples 3"), at(3, 50.0));
     assert_eq!(pace("plan a b --samples 2"), None);
     assert_eq!(pace("plan a b --samples 300 --seconds 90"), None);
 }
