@@ -25,7 +25,7 @@ mod report;
 mod serve;
 mod topology;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
@@ -45,7 +45,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let format = matches.as_ref().map(LogFormat::of).unwrap_or_default();
 
     let result = match matches.and_then(|matches| Command::from_arg_matches(&matches)) {
-        Ok(command) => run(&command, format, version),
+        Ok(command) => run(command, format, version),
         Err(error) => print_usage(&error),
     };
     match result {
@@ -81,8 +81,12 @@ fn print_usage(error: &clap::Error) -> Result<ExitCode> {
     Ok(ExitCode::from(2))
 }
 
-fn run(command: &Command, format: LogFormat, version: &'static str) -> Result<ExitCode> {
-    logging::start(command, format);
+fn run(mut command: Command, format: LogFormat, version: &'static str) -> Result<ExitCode> {
+    logging::start(&command, format);
+
+    if let Command::Get(get) = &mut command {
+        get.is_for_terminal = io::stdout().is_terminal();
+    }
 
     let mut out = terminal::guarded(io::stdout());
     let mut notes = terminal::guarded(io::stderr());

@@ -1,6 +1,6 @@
 //! `sterna get`, `put` and `delete`: plain values.
 
-use std::io::{self, IsTerminal as _, Read as _, Write};
+use std::io::{self, Read as _, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -37,6 +37,9 @@ pub(crate) struct GetArgs {
     /// Print only the last written of several concurrent values
     #[arg(long)]
     winner: bool,
+    /// A terminal gets a newline after the value. The caller says this, because the output that it passes need not be the process's own.
+    #[arg(skip)]
+    pub(crate) is_for_terminal: bool,
 }
 
 /// Conditions and context of a write.
@@ -118,7 +121,7 @@ impl GetArgs {
                     self.print_json(out, "value", json!(Blob(found.value)), &found.metadata)?;
                 } else {
                     out.write_all(&found.value)?;
-                    if io::stdout().is_terminal() && !found.value.ends_with(b"\n") {
+                    if self.is_for_terminal && !found.value.ends_with(b"\n") {
                         writeln!(out)?;
                     }
                 }

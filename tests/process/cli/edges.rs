@@ -163,6 +163,7 @@ async fn escape_codes_reach_a_pipe_but_no_terminal() {
             shown.contains("\\x1bc") && !shown.contains('\x1b'),
             "{shown:?}"
         );
+        assert!(shown.ends_with('\n'), "{shown:?}");
     }
 }
 
