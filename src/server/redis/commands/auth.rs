@@ -75,7 +75,12 @@ impl ClientState {
                     self.login = Login::Failed;
                     self.authenticate(api);
                 }
-                login_error(&why)
+                if is_retryable(&why) {
+                    return login_error(&why);
+                }
+
+                // Any password will do here, so Redis's words alone would send the user after the wrong cause.
+                format!("{WRONG_PASSWORD} The user name must be `default`, or a keyspace for Redis clients").into()
             })?;
             self.login = Login::Keyspace(keyspace.name.clone());
         } else if self.needs_auth() {

@@ -328,6 +328,17 @@ async fn what_looks_like_a_token_must_be_one_also_without_access_control() {
 }
 
 #[tokio::test]
+async fn without_access_control_a_failed_login_blames_the_user_name() {
+    let server = Server::start().await;
+    let reply = server.client().await.call("AUTH strnog any").await;
+
+    assert_eq!(
+        reply,
+        "-WRONGPASS invalid username-password pair or user is disabled. The user name must be `default`, or a keyspace for Redis clients|"
+    );
+}
+
+#[tokio::test]
 async fn command_answers_from_the_table() {
     let (_server, mut client) = connect().await;
     for (words, keys) in [
