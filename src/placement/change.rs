@@ -474,10 +474,10 @@ impl Topology {
         }
         lines.extend(self.consequences_of_confinement(next));
         lines.extend(self.consequences_of_limits(next));
-        let losses = next.describe_losses();
-        if losses != self.describe_losses() {
-            lines.extend(losses);
-        }
+
+        let known = self.describe_losses();
+        let losses = next.describe_losses().into_iter();
+        lines.extend(losses.filter(|loss| !known.contains(loss)));
         lines
     }
 

@@ -188,6 +188,17 @@ mod tests {
     }
 
     #[test]
+    fn a_change_describes_only_the_losses_that_are_new() {
+        let before = parse(&[1; 3], THREE).unwrap();
+        let jobs = "[[keyspace]]\nname = 'jobs'\nmerge = 'lww'\nstrong = true";
+        let after = parse(&[1; 3], &format!("{THREE}\n{jobs}\n{THREE}")).unwrap();
+
+        let lines = before.consequences(&after).join("\n");
+        assert_eq!(lines.matches(", keyspace jobs goes on").count(), 3);
+        assert!(!lines.contains("locks"), "{lines}");
+    }
+
+    #[test]
     fn what_leaves_has_no_replicas_and_nothing_closes() {
         let first = Revision::first("file", &text(&[3, 3, 3], THREE)).unwrap();
         let next = change(&first, &text(&[2, 2], "regions = ['r0', 'r1']")).unwrap();
