@@ -168,7 +168,8 @@ fn pairs<'a>(regions: &[String], links: &'a [LinkState]) -> Result<Vec<(&'a str,
     if let Some(name) = regions.iter().find(|name| !known.contains(name.as_str())) {
         let known = Vec::from_iter(known).join(", ");
         return Err(CommandError::usage(format!(
-            "region `{name}` has no emulated links: add a [[link]] to the topology file, and apply it. Regions with links: {known}"
+            "`{name}` is not one of the regions with emulated links, which are {known}. To give another region links, add a [[link]] to the \
+             topology file, and apply it"
         )));
     }
     let is_chosen = |link: &&LinkState| {
