@@ -33,7 +33,7 @@ pub(super) struct Sighting {
     /// The times of its first and its latest deletion, by the clocks of the cluster.
     pub(super) began: Wall,
     ended: Wall,
-    keys: u64,
+    pub(super) keys: u64,
     /// When the feed first reported it. This and the following times are those of the backup's clock.
     seen: Wall,
     /// The time to restore in order to undo it.

@@ -46,7 +46,12 @@ impl RestoreArgs {
             args.missing = false;
         }
 
-        let keys = match (&sighting.scope, self.keys_for(sighting)?) {
+        let named = self.keys_for(sighting)?;
+        if matches!(named, Selection::All) {
+            args.flushed_keys = Some(sighting.keys);
+        }
+
+        let keys = match (&sighting.scope, named) {
             (DeletionScope::Table { table }, _) => Selection::Keys(0, vec![table.clone().into()]),
             (DeletionScope::Database { database }, Selection::All) => {
                 Selection::Database(*database)
@@ -77,8 +82,8 @@ impl RestoreArgs {
             [only] => Ok(only),
             [] => Err(CommandError::Negative(format!(
                 "nothing was changed: the backups can undo no such flush or deleted table at {}\nif it was in the last minute, try \
-                 again soon. If no follower runs, first make a backup. Otherwise choose a time from `sterna backup list {}`, or use --at. \
-                 A flush that has deleted nothing is not listed",
+                 again soon. If no follower runs, first make a backup. If this folder is a copy, copy it again. Otherwise choose a time from \
+                 `sterna backup list {}`, or use --at. A flush that has deleted nothing is not listed",
                 Utc(time),
                 self.dir.display()
             ))),

@@ -79,6 +79,7 @@ impl Job<'_> {
         &self,
         reader: Reader<'_>,
         summary: &Summary,
+        flushed_keys: Option<u64>,
         bar: &ProgressBar,
         out: &mut dyn Write,
     ) -> Result<Vec<String>> {
@@ -119,6 +120,15 @@ impl Job<'_> {
 
         report.print(name, out)?;
         print_erased(written.erased, out)?;
+
+        // The last writes before a flush may be in no backup. Their names are gone, but their number shows.
+        let saved = report.total();
+        if let Some(flushed) = flushed_keys.filter(|flushed| *flushed > saved) {
+            writeln!(
+                out,
+                "  the flush has deleted {flushed} keys, and the backup has only {saved}"
+            )?;
+        }
         Ok(report.refused)
     }
 
@@ -253,6 +263,10 @@ impl Report {
                 name()
             )),
         }
+    }
+
+    fn total(&self) -> u64 {
+        self.restored + self.kept + self.expired + self.refused.len() as u64
     }
 
     fn print(&self, keyspace: &str, out: &mut dyn Write) -> io::Result<()> {

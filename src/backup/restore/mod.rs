@@ -108,6 +108,9 @@ pub struct RestoreArgs {
     /// Whether --before has set `keyspace`. Only one that the user has named allows a restore that does nothing but delete.
     #[arg(skip)]
     is_keyspace_implied: bool,
+    /// If --before undoes a whole flush: how many keys that has deleted.
+    #[arg(skip)]
+    flushed_keys: Option<u64>,
     /// Write it to this keyspace, which must exist
     #[arg(long = "as", requires = "keyspace", value_name = "NAME")]
     target: Option<String>,
@@ -355,7 +358,8 @@ impl RestoreArgs {
         }
         for (job, summary) in jobs.iter().zip(&summaries) {
             errors.extend(if self.missing {
-                job.write_missing(reader, summary, &bar, out).await?
+                job.write_missing(reader, summary, self.flushed_keys, &bar, out)
+                    .await?
             } else {
                 self.write_keyspace(reader, job, summary, &bar, out, notes)
                     .await?

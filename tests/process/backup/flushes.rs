@@ -144,6 +144,30 @@ async fn timed_a_flush_in_another_region_is_undone_and_later_writes_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_undo_says_if_the_backup_has_fewer_keys_than_the_flush_deleted() {
+    let cluster = start("fewer", &[("us", 1)]).await;
+    let mut client = cluster.redis("us-1");
+
+    for (last_write, deleted) in [("SET key0 new", 5), ("SET unsaved 1", 6)] {
+        fill(&mut client, 5);
+        cluster.succeed("us-1", "backup backups");
+        client.ok(&format!("{last_write}|FLUSHALL"));
+        cluster.succeed("us-1", "backup backups");
+
+        let time = listed(&cluster, &format!("deleted {deleted} keys"))
+            .pop()
+            .unwrap();
+        let undo = format!("restore backups --before {time}");
+        let report = cluster.succeed("us-1", &format!("{undo} --missing"));
+        let shortfall = format!("the flush has deleted {deleted} keys, and the backup has only 5");
+        assert_eq!(report.contains(&shortfall), deleted > 5, "{report}");
+
+        let report = cluster.succeed("us-1", &format!("{undo} --missing --key key0"));
+        assert!(!report.contains("the backup has only"), "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_only_the_follower_has_saved_comes_back() {
     let mut cluster = start("followed", &[("us", 1)]).await;
     let mut client = cluster.redis("us-1");
