@@ -346,10 +346,10 @@ impl Recorder {
             let mut result = self
                 .poll(id, client, (&name, &position), self.settings.consistency)
                 .await;
-            if let Err(error) = &result
-                && !has_warned
-            {
-                tracing::warn!("keyspace {name} falls behind: {error}");
+            match (&result, has_warned) {
+                (Err(error), false) => tracing::warn!("keyspace {name} falls behind: {error}"),
+                (Ok(_), true) => tracing::info!("keyspace {name} can be read again"),
+                (Err(_), true) | (Ok(_), false) => {}
             }
             has_warned = result.is_err();
             if matches!(&result, Err(CommandError::Client(error)) if error.is_code("not_yet")) {
