@@ -120,6 +120,16 @@ async fn beside_a_dead_node_no_other_may_stop() {
 }
 
 #[tokio::test]
+async fn a_spare_is_not_asked_for_in_a_zone_that_nobody_has_named() {
+    let text = topology("unnamed", &[("us", 3)]).replace("zone = \"", "zone = \"us-");
+    let mut cluster = ProcessCluster::launch(&text).await;
+
+    cluster.kill(&["us-3"]);
+    let advice = "needs another working node in its region";
+    await_text(&cluster, "us-1", "status", advice).await;
+}
+
+#[tokio::test]
 async fn a_node_goes_out_after_its_hold_and_comes_back_in() {
     let strong = "[[keyspace]]\nname = \"locks\"\nmerge = \"lww\"\nstrong = true\nregions = [\"us\"]\nreplication = 3\n";
     let text = zoned_topology(&[("us", 4)], 10, strong);
