@@ -23,11 +23,15 @@ pub(super) fn for_new_cluster(
     if let Some(small) = (topology.regions.iter()).find(|region| region.nodes.len() < 3) {
         writeln!(
             out,
-            "Warning: {} has fewer than three nodes, so every region keeps only one copy of each key.",
+            "Warning: {} has fewer than three nodes, so every region keeps only one copy of each key, and self-healing cannot work.",
             small.name
         )?;
     }
-    start(folder, topology, &topology.nodes().collect::<Vec<_>>(), out)?;
+
+    let nodes = Vec::from_iter(topology.nodes());
+    let check = "On all hosts within a minute, check the machines and the network.";
+    start(folder, topology, &nodes, check, out)?;
+
     writeln!(
         out,
         "\nUse the cluster from here. Before the first write, wait until the node that has started last is ready:"
@@ -84,7 +88,7 @@ pub(super) fn for_more_nodes(
         )?;
     }
     if new.is_empty() {
-        return writeln!(out, "Updated the folders of all nodes in {dir}.");
+        return writeln!(out, "Updated the folders of all nodes in `{dir}`.");
     }
     writeln!(out, "Added {} to {dir}.", new.join(", "))?;
     let nodes = topology.nodes().filter(|node| new.contains(&node.name));
@@ -99,7 +103,10 @@ pub(super) fn for_more_nodes(
             "Warning: {name} shares {host} with another node. If that is a mistake, delete it from topology.toml."
         )?;
     }
-    start(folder, topology, &nodes, out)?;
+
+    let check = "Check each new host. Expect warnings that the topology of the other nodes does not have it yet.";
+    start(folder, topology, &nodes, check, out)?;
+
     writeln!(
         out,
         "\nThen tell the cluster. The other nodes need no new topology file and no restart:\n  . {}\n  sterna topology apply {}",
@@ -108,11 +115,12 @@ pub(super) fn for_more_nodes(
     )
 }
 
-/// Prints how to start these nodes.
+/// Prints how to start these nodes. `check` is the sentence that introduces `sterna doctor`.
 fn start(
     folder: &Folder<'_>,
     topology: &Topology,
     nodes: &[&NodeDescriptor],
+    check: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     if nodes.iter().any(|node| !is_loopback(host_of(&node.peer))) {
@@ -151,7 +159,7 @@ fn start(
         }
         writeln!(
             out,
-            "\nOn all hosts within a minute, check the machines and the network. Then start the nodes:\n  sudo sterna doctor\n  sudo systemctl enable --now sterna"
+            "\n{check} Then start the nodes:\n  sudo sterna doctor\n  sudo systemctl enable --now sterna"
         )?;
     }
     let mut last_host = "";
