@@ -121,9 +121,13 @@ impl Job<'_> {
         report.print(name, out)?;
         print_erased(written.erased, out)?;
 
-        // The last writes before a flush may be in no backup. Their names are gone, but their number shows.
+        // The last writes before a flush may be in no backup. Their names are gone, but their number shows. The report lacks
+        // erased keys, although the backup has them, so with any of these the numbers say nothing.
         let saved = report.total();
-        if let Some(flushed) = flushed_keys.filter(|flushed| *flushed > saved) {
+        if let Some(flushed) = flushed_keys
+            && flushed > saved
+            && written.erased == 0
+        {
             writeln!(
                 out,
                 "  the flush has deleted {flushed} keys, and the backup has only {saved}"
