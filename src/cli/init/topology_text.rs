@@ -79,7 +79,7 @@ pub(super) fn head(cluster: &str, partitions: u16) -> String {
     format!(
         "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
          cluster = {}\npartitions = {partitions}\neven_placement = true\n\
-         # After this time, the replicas of a dead node are replaced, if its region has a node to spare.\n\
+         # After this time, the replicas of a dead node are replaced, if it has a spare: see docs/healing.md.\n\
          out_after_s = \"10m\"\n{KEYSPACES}",
         Value::from(cluster)
     )

@@ -54,8 +54,8 @@ fn describe(
         Obstacle::NoWitnesses => {
             format!("{stays}, because no majority of its region reports that it is down.")
         }
-        // `sterna init` gives a host without a zone one with the name of its node. A spare need not be in that.
-        Obstacle::NoSubstitute if node.zone == *name => format!(
+        // `sterna init` gives a host without a zone one with the name of its first node. A spare need not be in that.
+        Obstacle::NoSubstitute if cluster.topology.node_named(&node.zone).is_some() => format!(
             "{stays}, because no other node can take them without fewer copies or zones: that needs another working node in its region."
         ),
         Obstacle::NoSubstitute => format!(

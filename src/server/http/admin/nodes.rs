@@ -47,7 +47,9 @@ pub(crate) async fn may_stop<N: NodeHandle>(
 
     let why = match refusal_to_stop(&http.console, caller, wait).await {
         None => return Ok(plain("may stop\n")),
+        Some(Refusal::NoSpare(1)) => "1 partition would have no majority".to_owned(),
         Some(Refusal::NoSpare(count)) => format!("{count} partitions would have no majority"),
+        Some(Refusal::Unreplicated(1)) => "1 partition has fewer than three replicas".to_owned(),
         Some(Refusal::Unreplicated(count)) => {
             format!("{count} partitions have fewer than three replicas")
         }

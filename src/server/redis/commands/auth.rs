@@ -80,7 +80,10 @@ impl ClientState {
                 }
 
                 // Any password will do here, so Redis's words alone would send the user after the wrong cause.
-                format!("{WRONG_PASSWORD} The user name must be `default`, or a keyspace for Redis clients").into()
+                format!(
+                    "{WRONG_PASSWORD} The user name is not that of a keyspace for Redis clients"
+                )
+                .into()
             })?;
             self.login = Login::Keyspace(keyspace.name.clone());
         } else if self.needs_auth() {

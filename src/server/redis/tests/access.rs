@@ -334,7 +334,7 @@ async fn without_access_control_a_failed_login_blames_the_user_name() {
 
     assert_eq!(
         reply,
-        "-WRONGPASS invalid username-password pair or user is disabled. The user name must be `default`, or a keyspace for Redis clients|"
+        "-WRONGPASS invalid username-password pair or user is disabled. The user name is not that of a keyspace for Redis clients|"
     );
 }
 
