@@ -37,7 +37,7 @@ use protocol::Protocol;
 use traffic::TrafficArgs;
 
 const REGIONS_MAX: usize = 10;
-/// Each of the four phases in which the traffic is measured takes `--seconds`, or else [`DEFAULT_SECONDS`], divided by this.
+/// Each of the four phases in which the traffic is measured takes `--seconds` divided by this.
 const TRAFFIC_DIVISOR: u64 = 18;
 /// Leaves room for the names of its nodes and its keyspace.
 const NAME_BYTES_MAX: usize = 50;
@@ -47,15 +47,15 @@ const NAME_BYTES_MAX: usize = 50;
 /// Starts three nodes for each region on this machine, and measures each consistency level, sessions that move, the replication lag,
 /// and each choice of a leader. Round trips are those measured between regions of AWS, or else estimated from the distance.
 ///
-/// Each figure has its median, and also its p99 if it has at least 300 samples. With up to three regions, the plan takes that many by
-/// default, which needs up to six minutes. With more regions, it runs as with --seconds 90.
+/// Each figure has its median, and also its p99 if it has at least 300 samples. Ask for them with --samples 300: the plan then
+/// takes six minutes for three regions, instead of two.
 ///
 /// The exit code is 1 if a request fails while latency is measured. If you give an option for the traffic, it is also 1 if the traffic
 /// cannot be measured.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  sterna lab plan us-east-1 eu-west-1 ap-southeast-1
-  sterna lab plan us-east-1 eu-west-1 --protocol redis --samples 1000
+  sterna lab plan us-east-1 eu-west-1 ap-southeast-1 --samples 300
+  sterna lab plan us-east-1 eu-west-1 --protocol redis
   sterna lab plan frankfurt london tokyo --rtt frankfurt,london=14
   sterna lab plan us-east-1 eu-west-1 --writes 2000 --value-size 300 --region-price 0.05
   sterna lab plan plant office backup --rtt pings.csv")]
@@ -70,8 +70,8 @@ pub(super) struct PlanArgs {
     #[arg(long, conflicts_with = "seconds", value_parser = clap::value_parser!(u32).range(i64::from(SAMPLES_MIN)..), value_name = "N")]
     samples: Option<u32>,
     /// Measure the waits for about this long, at 30 requests a second. Measuring the traffic adds a quarter of this time
-    #[arg(long, value_parser = units::seconds, value_name = "SECONDS")]
-    seconds: Option<u64>,
+    #[arg(long, default_value_t = DEFAULT_SECONDS, value_parser = units::seconds, value_name = "SECONDS")]
+    seconds: u64,
     #[command(flatten)]
     cluster: ClusterArgs,
     #[command(flatten)]
@@ -125,8 +125,7 @@ impl PlanArgs {
         let advice = advice::advice(&network, self.protocol, &figures);
 
         // Only now, so that its load does not make the machine look busy.
-        let seconds = self.seconds.unwrap_or(DEFAULT_SECONDS);
-        let time = Duration::from_secs((seconds / TRAFFIC_DIVISOR).max(1));
+        let time = Duration::from_secs((self.seconds / TRAFFIC_DIVISOR).max(1));
         writeln!(out, "measuring the traffic")?;
         let load = self.traffic.unwrap_or_default();
         let traffic = load.measure(&client, &processes.topology, time).await;
@@ -188,10 +187,9 @@ impl PlanArgs {
     }
 
     fn pace(&self, figures: usize) -> Pace {
-        match (self.samples, self.seconds) {
-            (Some(samples), _) => Pace::counted(samples as usize),
-            (None, Some(seconds)) => Pace::timed(seconds, figures),
-            (None, None) => Pace::default_for(figures),
+        match self.samples {
+            Some(samples) => Pace::counted(samples as usize),
+            None => Pace::timed(self.seconds, figures),
         }
     }
 }

@@ -5,10 +5,8 @@ use std::time::Duration;
 /// No p99 is given from fewer samples. Of 300, three are slower than their p99, and with a probability of 95 % at least one comes
 /// from the slowest hundredth of all requests.
 pub(super) const P99_SAMPLES_MIN: usize = 300;
-/// The time for the waits if the samples for a p99 would take longer than [`DEFAULT_TIME_MAX`].
+/// Too short for a p99, but scripts for earlier releases count on a plan of this length.
 pub(super) const DEFAULT_SECONDS: u64 = 90;
-/// Enough for a p99 of each figure with three regions.
-const DEFAULT_TIME_MAX: Duration = Duration::from_mins(5);
 /// One for each node of a region.
 pub(super) const SAMPLES_MIN: u32 = 3;
 /// Requests a second in a plan of a given time. Even a slow machine stays idle.
@@ -26,16 +24,6 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// The pace for a plan with so many figures, if the user has not chosen one.
-    pub(super) fn default_for(figures: usize) -> Self {
-        let with_p99 = Self::counted(P99_SAMPLES_MIN);
-        if with_p99.time(figures) <= DEFAULT_TIME_MAX {
-            with_p99
-        } else {
-            Self::timed(DEFAULT_SECONDS, figures)
-        }
-    }
-
     pub(super) fn counted(samples: usize) -> Self {
         Self {
             samples,

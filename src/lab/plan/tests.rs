@@ -94,17 +94,16 @@ fn the_table_has_a_p99_only_where_a_figure_has_one() {
 }
 
 #[test]
-fn the_default_gives_a_p99_for_up_to_three_regions() {
-    let pace = |regions, protocol| {
-        let rounds = rounds(&line(&vec![0; regions]).regions, protocol);
-        let figures = rounds.iter().flatten().count();
-        let pace = parse("plan a b").unwrap().pace(figures);
+fn the_default_takes_as_long_as_in_earlier_releases_and_a_p99_longer() {
+    let rounds = rounds(&line(&[0; 3]).regions, Http);
+    let figures = rounds.iter().flatten().count();
+    let pace = |line| {
+        let pace = parse(line).unwrap().pace(figures);
         (pace.samples, pace.time(figures).as_secs())
     };
 
-    // HTTP has the most figures, and tables have the fewest.
-    assert_eq!(pace(3, Http), (P99_SAMPLES_MIN, 288));
-    assert_eq!(pace(4, Dynamodb), (51, 88));
+    assert_eq!(pace("plan a b c"), (56, 89));
+    assert_eq!(pace("plan a b c --samples 300"), (P99_SAMPLES_MIN, 288));
 }
 
 #[test]
