@@ -88,7 +88,7 @@ pub(super) fn for_more_nodes(
         )?;
     }
     if new.is_empty() {
-        return writeln!(out, "Updated the folders of all nodes in `{dir}`.");
+        return writeln!(out, "Updated the folders of all nodes in {dir}.");
     }
     writeln!(out, "Added {} to {dir}.", new.join(", "))?;
     let nodes = topology.nodes().filter(|node| new.contains(&node.name));

@@ -423,18 +423,12 @@ pub(super) async fn await_all_nodes(client: &Client, now: &CurrentTopology) {
 fn progress(now: &CurrentTopology) -> String {
     let regions = now.unsettled.iter();
     let mut parts: Vec<String> = regions
-        .map(|(region, count)| {
-            let partitions = match count {
-                1 => "1 partition".to_owned(),
-                _ => format!("{count} partitions"),
-            };
-            match region.as_str() {
-                ALL_REGIONS => format!(
-                    "{partitions} of strong keyspaces ({})",
-                    strong_keyspaces(now)
-                ),
-                _ => format!("{partitions} in {region}"),
-            }
+        .map(|(region, count)| match region.as_str() {
+            ALL_REGIONS => format!(
+                "{count} partitions of strong keyspaces ({})",
+                strong_keyspaces(now)
+            ),
+            _ => format!("{count} partitions in {region}"),
         })
         .collect();
     if parts.is_empty() {
