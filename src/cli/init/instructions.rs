@@ -104,7 +104,8 @@ pub(super) fn for_more_nodes(
         )?;
     }
 
-    let check = "Check each new host. Expect warnings that the topology of the other nodes does not have it yet.";
+    let check = "On all new hosts within a minute, check the machines and the network. Expect warnings that the running nodes do not \
+                 know them yet.";
     start(folder, topology, &nodes, check, out)?;
 
     writeln!(

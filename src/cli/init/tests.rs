@@ -209,7 +209,7 @@ fn adding_keeps_edits_comments_and_certificates() {
 
     let printed = init(dir, "--add --region us=10.0.1.4 --region ap=10.0.3.1").unwrap();
     assert!(printed.starts_with("Added us-4, ap-1 ") && !printed.contains("us-1"));
-    assert!(printed.contains("Check each new host"), "{printed}");
+    assert!(printed.contains("all new hosts within a minute"));
     let after = files(dir);
     let mut lines = after["topology.toml"].lines();
     assert!(text.lines().all(|old| lines.any(|line| line == old)));
