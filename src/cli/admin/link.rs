@@ -166,10 +166,15 @@ impl Action {
 fn pairs<'a>(regions: &[String], links: &'a [LinkState]) -> Result<Vec<(&'a str, &'a str)>> {
     let known: BTreeSet<&str> = links.iter().flat_map(|link| [&*link.a, &*link.b]).collect();
     if let Some(name) = regions.iter().find(|name| !known.contains(name.as_str())) {
-        let known = Vec::from_iter(known).join(", ");
+        let cause = if known.is_empty() {
+            "this cluster has no emulated links".to_owned()
+        } else {
+            let known = Vec::from_iter(known).join(", ");
+            format!("`{name}` is not one of the regions with emulated links, which are {known}")
+        };
+
         return Err(CommandError::usage(format!(
-            "`{name}` is not one of the regions with emulated links, which are {known}. To give another region links, add a [[link]] to the \
-             topology file, and apply it"
+            "{cause}. To give a region links, add a [[link]] to the topology file, and apply it"
         )));
     }
     let is_chosen = |link: &&LinkState| {
@@ -238,6 +243,12 @@ mod tests {
             error.contains("`mars`") && error.contains("a, b"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_cluster_without_links_says_so() {
+        let error = pairs(&["local".to_owned()], &[]).unwrap_err().to_string();
+        assert!(error.contains("has no emulated links"), "{error}");
     }
 
     #[tokio::test]
