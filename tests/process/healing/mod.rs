@@ -88,7 +88,7 @@ async fn beside_a_dead_node_no_other_may_stop() {
         &cluster,
         "us-1",
         "status",
-        "needs another working node in zone `3`",
+        "needs another working node in zone `3`, or in a new zone of its region",
     )
     .await;
     cluster.succeed("us-1", "node may-stop us-3 --wait 1m");
@@ -117,16 +117,6 @@ async fn beside_a_dead_node_no_other_may_stop() {
         refusals += usize::from(!cluster.run("us-1", &question).status.success());
     }
     assert_eq!(refusals, 1);
-}
-
-#[tokio::test]
-async fn a_spare_is_not_asked_for_in_a_zone_that_nobody_has_named() {
-    let text = topology("unnamed", &[("us", 3)]).replace("zone = \"", "zone = \"us-");
-    let mut cluster = ProcessCluster::launch(&text).await;
-
-    cluster.kill(&["us-3"]);
-    let advice = "needs another working node in its region";
-    await_text(&cluster, "us-1", "status", advice).await;
 }
 
 #[tokio::test]

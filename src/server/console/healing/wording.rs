@@ -54,12 +54,9 @@ fn describe(
         Obstacle::NoWitnesses => {
             format!("{stays}, because no majority of its region reports that it is down.")
         }
-        // `sterna init` gives a host without a zone one with the name of its first node. A spare need not be in that.
-        Obstacle::NoSubstitute if cluster.topology.node_named(&node.zone).is_some() => format!(
-            "{stays}, because no other node can take them without fewer copies or zones: that needs another working node in its region."
-        ),
         Obstacle::NoSubstitute => format!(
-            "{stays}, because no other node can take them without fewer copies or zones: that needs another working node in zone `{}`.",
+            "{stays}, because no other node can take them without fewer copies or zones: that needs another working node in zone `{}`, \
+             or in a new zone of its region.",
             node.zone
         ),
         Obstacle::Off => format!(
