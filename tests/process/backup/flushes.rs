@@ -165,6 +165,15 @@ async fn an_undo_says_if_the_backup_has_fewer_keys_than_the_flush_deleted() {
         let report = cluster.succeed("us-1", &format!("{undo} --missing --key key0"));
         assert!(!report.contains("the backup has only"), "{report}");
     }
+
+    // The backup has all five keys of the first flush, although an erased one is not restored.
+    cluster.succeed("us-1", "erase -k redis key0");
+    let time = &listed(&cluster, "deleted 5 keys")[0];
+    let undo = format!("restore backups --before {time} --missing");
+
+    let report = cluster.succeed("us-1", &undo);
+    assert!(report.contains("they were erased"), "{report}");
+    assert!(!report.contains("the backup has only"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
