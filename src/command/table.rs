@@ -18,7 +18,7 @@ pub fn write(
         _ => CellAlignment::Left,
     };
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header((headers.iter().enumerate()).map(|(n, header)| {
         Cell::new(header.strip_prefix('>').unwrap_or(header)).set_alignment(side(n))
     }));

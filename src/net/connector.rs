@@ -159,7 +159,7 @@ impl Connector {
     async fn dial_when_silent(self: &Arc<Self>, current: Connection) -> Infallible {
         let peer = &self.dialer.peer;
         if !peer.is_remote || current.side().is_client() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
 
         // When many connections begin at once on a narrow link, one may lose all its packets for a while.
@@ -168,7 +168,7 @@ impl Connector {
         let keep_alive = Distance::Remote.keep_alive(self.dialer.config.idle_timeout);
         loop {
             let Some(silence) = Silence::wait_for(&current, keep_alive).await else {
-                return std::future::pending().await;
+                std::future::pending().await
             };
 
             let began_at = Instant::now();

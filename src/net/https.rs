@@ -15,7 +15,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::certs::admin_of;
-use super::identity::{Identity, expiry, key_hash, names_an_address, names_host, verify};
+use super::identity::{
+    Identity, crypto_provider, expiry, key_hash, names_an_address, names_host, verify,
+};
 
 /// Accepts TLS connections of clients. They may have a certificate of the cluster's CA.
 pub struct HttpTls {
@@ -171,7 +173,7 @@ impl HttpTls {
 
 impl Credentials {
     fn new(identity: &Identity) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let clients =
             WebPkiClientVerifier::builder_with_provider(identity.roots()?, Arc::clone(&provider))
                 .allow_unauthenticated()

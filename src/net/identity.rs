@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -200,7 +201,7 @@ impl Identity {
             return Err(IdentityError::Expired { name });
         }
         let verified = || {
-            let provider = Arc::new(rustls::crypto::ring::default_provider());
+            let provider = Arc::new(crypto_provider());
             let verifier = WebPkiClientVerifier::builder_with_provider(self.roots()?, provider)
                 .build()
                 .map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -313,7 +314,7 @@ pub(super) fn check_key(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
 ) -> Result<(), IdentityError> {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crypto_provider();
     let checked = CertifiedKey::from_der(chain.to_vec(), key.clone_key(), &provider);
     checked.map(drop).map_err(|error| IdentityError::OtherKey {
         name: name.to_owned(),
@@ -366,6 +367,15 @@ fn pem_error(what: &'static str, from: &'static str, error: &pem::Error) -> Iden
         error.to_string()
     };
     IdentityError::Pem { what, from, why }
+}
+
+/// The algorithms of all TLS connections of a node.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; see SECURITY.md"
+)]
+pub(super) fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 #[cfg(test)]

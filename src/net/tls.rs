@@ -26,7 +26,7 @@ use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 
 use super::config::PeerInfo;
 use super::greeting::Greeter;
-use super::identity::{Expiries, Identity, PeerName, key_hash};
+use super::identity::{Expiries, Identity, PeerName, crypto_provider, key_hash};
 
 /// Prefix of the ALPN protocols. A node offers one for each cluster version that it supports, and TLS picks the highest common one.
 const PROTOCOL: &str = "sterna/";
@@ -290,7 +290,7 @@ impl Tls {
         trusted: Arc<TrustedPeers>,
         cluster_version: u16,
     ) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let credentials = Credentials::new(identity, &provider, &trusted, cluster_version)?;
         Ok(Self {
             cluster_version,

@@ -347,7 +347,7 @@ impl ExportArgs {
         let text = page.text().into_bytes();
         progress.rows += u64::try_from(page.items.len()).unwrap_or_default();
         progress.bytes += u64::try_from(text.len()).unwrap_or_default();
-        progress.cursor = Some(feed.position.clone()).filter(|_| !page.is_current);
+        progress.cursor = (!page.is_current).then(|| feed.position.clone());
         Ok(text)
     }
 

@@ -1,10 +1,5 @@
 //! An in-memory cluster for the unit tests of commands.
-#![expect(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "only tests run this, and a panic is a failed test"
-)]
+#![expect(missing_docs, reason = "only tests use this")]
 
 mod cluster;
 mod command_line;

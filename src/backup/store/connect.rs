@@ -28,8 +28,13 @@ pub(super) struct Profile {
 }
 
 pub(super) fn connect(scheme: &str, bucket: &str, profile: Profile) -> io::Result<Objects> {
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; see SECURITY.md"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
     // This fails only if a provider is installed already.
-    _ = rustls::crypto::ring::default_provider().install_default();
+    _ = provider.install_default();
 
     let mut retry = RetryConfig {
         backoff: BackoffConfig {

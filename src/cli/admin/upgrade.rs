@@ -79,7 +79,7 @@ impl Versions {
             let mut peers = status.peers.iter();
             match peers.find(|peer| peer.node == node) {
                 Some(peer) => peer.level,
-                None => Some(known).filter(|_| node == status.node),
+                None => (node == status.node).then_some(known),
             }
         };
         let nodes = status.nodes.iter().map(|node| NodeVersion {

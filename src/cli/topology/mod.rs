@@ -112,7 +112,7 @@ fn count(n: usize, thing: &str) -> String {
 
 fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header(header);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
     table
 }
 
@@ -259,7 +259,7 @@ fn round_trips(topology: &Topology) -> Table {
     let mut table = Table::new();
     let names = topology.regions.iter().map(|region| region.name.as_str());
     table
-        .load_preset(UTF8_FULL_CONDENSED)
+        .load_style(UTF8_FULL_CONDENSED)
         .set_header(std::iter::once("").chain(names));
     for row in &topology.regions {
         let cells = topology

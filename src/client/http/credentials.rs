@@ -99,6 +99,10 @@ impl Credentials {
                 roots.add_parsable_certificates(found.certs);
             }
         }
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see SECURITY.md"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()

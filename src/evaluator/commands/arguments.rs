@@ -80,8 +80,8 @@ impl<'a> Arguments<'a> {
 
     /// The remaining arguments, as pairs.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
-        let pairs = self.0.chunks_exact(2);
-        pairs.filter_map(|pair| Some((pair.first()?, pair.last()?)))
+        let (pairs, _) = self.0.as_chunks();
+        pairs.iter().map(|[first, second]| (first, second))
     }
 
     /// Fails if an argument is left.

@@ -97,7 +97,8 @@ impl Sketch {
 
     fn dense(&self) -> Vec<u8> {
         let mut text = header(DENSE);
-        for four in self.registers.chunks_exact(4) {
+        let (fours, _) = self.registers.as_chunks::<4>();
+        for four in fours {
             let bits = (four.iter().rev()).fold(0, |bits, value| bits << 6 | u32::from(*value));
             let [a, b, c, _] = bits.to_le_bytes();
             text.extend([a, b, c]);
@@ -131,7 +132,8 @@ pub(crate) fn is_dense_with(text: &[u8], elements: &[Bytes]) -> bool {
     let has = |element: &Bytes| {
         let (index, rank) = register_of(element);
         let start = HEADER_BYTES + index / 4 * 3;
-        let four = text.get(start..start + 3).map(unpack);
+        let three = text.get(start..).and_then(<[u8]>::first_chunk);
+        let four = three.copied().map(unpack);
         four.is_some_and(|four| four.get(index % 4) >= Some(&rank))
     };
     is_dense && elements.iter().all(has)
@@ -150,13 +152,13 @@ fn header(encoding: u8) -> Vec<u8> {
 }
 
 fn dense_registers(body: &[u8]) -> Vec<u8> {
-    let fours: Vec<[u8; 4]> = body.chunks_exact(3).map(unpack).collect();
+    let (threes, _) = body.as_chunks();
+    let fours: Vec<[u8; 4]> = threes.iter().copied().map(unpack).collect();
     fours.into_flattened()
 }
 
 /// The four registers in three bytes.
-fn unpack(three: &[u8]) -> [u8; 4] {
-    let [a, b, c] = *three else { return [0; 4] };
+fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
     [a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2].map(|bits| bits & 63)
 }
 

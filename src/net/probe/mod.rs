@@ -244,6 +244,10 @@ impl Prober {
         (reply, path, tcp)
     }
 
+    #[expect(
+        clippy::result_large_err,
+        reason = "a connection is dialed only once for each peer"
+    )]
     async fn connect(&self, node: NodeId, to: SocketAddr) -> Result<Connection, Reply> {
         let tls = self.tls.probe_client(node);
         let mut config = ClientConfig::new(tls.map_err(|error| Reply::Refused(error.to_string()))?);

@@ -6,7 +6,7 @@
 //! After a power failure, fjall refuses a journal with a hole before its end. So we truncate it after the last complete batch. Where
 //! an older journal is damaged, fjall would silently end it, and lose synced batches.
 //!
-//! The format of fjall 3.1.13: a journal is a sequence of batches, followed by zeros. A batch has a header (tag, number of entries,
+//! The format of fjall 3.1.14: a journal is a sequence of batches, followed by zeros. A batch has a header (tag, number of entries,
 //! sequence number), the entries, and a trailer (tag, checksum of the entries, magic bytes). Integers are little-endian.
 
 use std::fs::File;

@@ -49,7 +49,6 @@ struct Arguments {
     tolerate: usize,
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn run(arguments: Arguments) -> io::Result<ExitCode> {
     let servers = Servers {
         ours: arguments.ours,
@@ -97,7 +96,6 @@ fn run(arguments: Arguments) -> io::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(found > 0)))
 }
 
-#[expect(clippy::print_stderr, reason = "a command line tool")]
 fn main() -> ExitCode {
     run(Arguments::parse()).unwrap_or_else(|error| {
         eprintln!("{error}");

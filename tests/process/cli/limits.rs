@@ -229,7 +229,7 @@ async fn clients_that_use_up_requests_max_do_not_keep_its_correction_out() {
     let holder = client.clone();
     let mut holding = tokio::task::JoinSet::new();
     holding.spawn(async move {
-        for number in 0_u32.. {
+        for number in 0..=u32::MAX {
             _ = holder.get(KEYSPACE, &number.to_be_bytes()).await;
         }
     });

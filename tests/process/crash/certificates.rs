@@ -102,7 +102,15 @@ fn trusting(ca: &str) -> ClientConfig {
     roots
         .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
         .unwrap();
-    ClientConfig::builder()
+
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; see SECURITY.md"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
+    ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth()
 }

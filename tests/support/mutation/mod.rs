@@ -237,7 +237,6 @@ fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn report(line: &str) {
     println!("{line}");
 }

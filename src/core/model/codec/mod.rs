@@ -6,10 +6,12 @@
 mod bounded;
 mod extended;
 
+use std::convert::Infallible;
+
 use bytes::{BufMut, BytesMut};
-use postcard::Deserializer;
 use postcard::de_flavors::Slice;
 use postcard::ser_flavors::Flavor;
+use postcard::{Deserializer, DeserializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -43,8 +45,8 @@ pub enum CodingError {
         found: u16,
     },
     /// The bytes are not a valid value.
-    #[error("garbled bytes: {0}")]
-    Garbled(postcard::Error),
+    #[error("garbled bytes: {0:?}")]
+    Garbled(DeserializerError<UnexpectedEnd, Infallible>),
     /// There are more bytes after the value.
     #[error("{bytes} unexpected bytes after the value")]
     Trailing {
@@ -80,7 +82,7 @@ pub fn encode_into<T: Serialize + ?Sized>(version: u8, value: &T, bytes: &mut By
 
 /// Encodes a value without a version byte, for use within another.
 pub(crate) fn encode_nested<T: Serialize>(value: &T) -> Vec<u8> {
-    serialize(value, postcard::ser_flavors::AllocVec::new())
+    serialize(value, Vec::new())
 }
 
 /// The length of what [`encode`] returns.
@@ -150,18 +152,20 @@ struct Tail<'a>(&'a mut BytesMut);
 
 impl Flavor for Tail<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         self.0.extend_from_slice(data);
         Ok(())
     }
 
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), Infallible> {
         self.0.put_u8(data);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -156,7 +156,7 @@ impl RedisKeys<'_> {
         } else {
             self.delete_next_records(&mut emptying, store)?
         };
-        self.data.cache_mut().emptying = Some(emptying).filter(|_| is_left);
+        self.data.cache_mut().emptying = is_left.then_some(emptying);
         Ok(true)
     }
 

@@ -12,7 +12,7 @@ use super::deadlines::DeadlineChange;
 
 #[track_caller]
 fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T, bytes: &[u8]) {
-    assert_eq!(postcard::to_allocvec(value).unwrap(), bytes);
+    assert_eq!(postcard::to_vec(value).unwrap(), bytes);
     assert_eq!(&postcard::from_bytes::<T>(bytes).unwrap(), value);
 }
 

@@ -90,7 +90,7 @@ impl<'a> Claim<'a> {
             time: self.time,
             deliveries: self.deliveries.unwrap_or(counted),
         };
-        let sent = Some(stored).filter(|_| !self.is_just_id);
+        let sent = (!self.is_just_id).then_some(stored);
         self.delivered.add(sent, self.group, &self.consumer);
         self.claimed.push(if self.is_just_id {
             id

@@ -269,7 +269,7 @@ impl RegionRun {
     fn take_operation(&self) -> bool {
         let Some(left) = &self.left else { return true };
         let take = |left: u64| left.checked_sub(1);
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_ok()
     }
 

@@ -71,7 +71,7 @@ impl HangUpWatch {
     /// Keeps the status current for as long as it is polled. Cancel-safe.
     pub(crate) async fn run<S: AsyncRead>(&self, input: &mut Input<S>) -> Infallible {
         let Some(waiting_at) = self.waiting_at else {
-            return pending().await;
+            pending().await
         };
         sleep_until(waiting_at).await;
 

@@ -139,7 +139,6 @@ struct Arguments {
     mutation: mutation::Options,
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn main() -> ExitCode {
     let Arguments {
         seeds,
@@ -279,7 +278,6 @@ fn main() -> ExitCode {
     exit_code(failed)
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn run_counted_seeds(
     from: u64,
     seeds: u64,
@@ -300,7 +298,6 @@ fn run_counted_seeds(
     exit_code(failed)
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn run_wan_seeds(first: wan::Run, seeds: u64, run_seed: fn(wan::Run) -> wan::Figures) -> ExitCode {
     let mut failed = 0;
     for seed in first.seed..first.seed + seeds {
@@ -314,7 +311,6 @@ fn run_wan_seeds(first: wan::Run, seeds: u64, run_seed: fn(wan::Run) -> wan::Fig
     exit_code(failed)
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn run_scenarios(run: wan::Run, scenarios: &[Scenario]) -> ExitCode {
     let mut failed = 0;
     for scenario in scenarios {

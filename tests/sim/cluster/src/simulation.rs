@@ -297,7 +297,6 @@ impl Simulation {
         simulation
     }
 
-    #[expect(clippy::print_stdout, reason = "asked for with --trace")]
     pub(crate) fn trace(&self, what: impl FnOnce() -> String) {
         if self.is_traced {
             // The values of a script would fill the screen.

@@ -39,7 +39,6 @@ struct Arguments {
     mutation: mutation::Options,
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 #[expect(clippy::disallowed_methods, reason = "tells how long the run took")]
 fn main() -> ExitCode {
     let arguments = Arguments::parse();

@@ -168,7 +168,6 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    #[expect(clippy::print_stdout, reason = "asked for with --trace")]
     pub(crate) fn trace(&self, what: impl FnOnce() -> String) {
         if self.is_traced {
             println!("  {}", what());

@@ -58,7 +58,6 @@ enum Protocol {
     Causal,
 }
 
-#[expect(clippy::print_stdout, reason = "a command line tool")]
 fn main() -> ExitCode {
     let Arguments {
         seeds,

@@ -146,7 +146,6 @@ impl Network {
         Replicator::new(Time(self.now), id, term, others, rules(false), settings)
     }
 
-    #[expect(clippy::print_stdout, reason = "asked for with --trace")]
     pub(crate) fn trace(&self, what: impl FnOnce() -> String) {
         if self.output == Output::Events {
             println!("{:9} {}", self.now - BEGIN, what());
@@ -154,7 +153,6 @@ impl Network {
     }
 
     /// Prints a log entry that the first region has applied, and the digest after it.
-    #[expect(clippy::print_stdout, reason = "asked for with --record")]
     fn record(&mut self, id: RegionId, at: Position, command: &Command) -> SimResult {
         if self.output == Output::Log && id == RegionId(1) {
             let root = self.region(id)?.machine.digest().root();

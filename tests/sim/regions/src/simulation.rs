@@ -248,7 +248,7 @@ impl Simulation {
             op: WriteOp::Add(if choice == 1 { delta + 1 } else { delta }),
             ..write.clone()
         };
-        let retry = Some(retry).filter(|_| write.idempotency.is_some());
+        let retry = write.idempotency.is_some().then_some(retry);
         let command = Command::Write {
             clock,
             rules: rules(kind == Kind::Siblings),

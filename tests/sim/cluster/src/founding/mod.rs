@@ -4,11 +4,6 @@
 //! connections on which both nodes replicate. The checks never read a lineage, apart from its id. They go by an [`Origin`] that travels
 //! beside each greeting.
 
-#![expect(
-    clippy::indexing_slicing,
-    reason = "machines and the ends of a connection have fixed numbers"
-)]
-
 mod changes;
 mod checks;
 mod machine;
@@ -148,7 +143,6 @@ impl<'a> World<'a> {
         self.rng.u8(..100) < self.pace_percent
     }
 
-    #[expect(clippy::print_stdout, reason = "--trace")]
     fn note(&mut self, event: &'static str, details: impl fmt::Debug) {
         *self.counts.entry(event).or_default() += 1;
         if self.is_traced {

@@ -182,7 +182,7 @@ fn race(regions: &mut Regions, commands: &mut Commands) -> SimResult {
     if rng.u8(0..6) == 0 {
         regions.choose_victims(other)?;
     }
-    let stalled = Some(id).filter(|_| rng.u8(0..4) == 0);
+    let stalled = (rng.u8(0..4) == 0).then_some(id);
     if stalled.is_none() {
         regions.commit_all(id)?;
     }
@@ -232,7 +232,7 @@ fn step(
         920..930 => regions.exchange(rng.bool())?,
         // Long enough for a collection.
         930..938 => {
-            let stalled = Some(id).filter(|_| rng.bool());
+            let stalled = rng.bool().then_some(id);
             (0..5).try_for_each(|_| regions.exchange_without(stalled, true))?;
         }
         938..945 => drop(regions.network.cuts.insert((id, other))),

@@ -334,9 +334,7 @@ impl Regions {
         let (now, region) = (self.time(id)?, self.network.region(id)?);
         // The time at which the command must change nothing that clients see, if it is a sweep.
         let time = match region.log.front() {
-            Some(Command::Sweep) => {
-                Some(now).filter(|_| !region.machine.state().cache.is_emptying())
-            }
+            Some(Command::Sweep) => (!region.machine.state().cache.is_emptying()).then_some(now),
             Some(Command::Write { .. }) => {
                 let first = self.leaders.get(&id).and_then(|it| it.proposed.front());
                 let sweep =
