@@ -90,5 +90,5 @@ __attribute__((constructor)) static void install(void) {
     real_syscall = dlsym(RTLD_NEXT, "syscall");
 
     pthread_t thread;
-    pthread_create(&thread, NULL, obey, NULL);
+    pthread_create(&thread, nullptr, obey, nullptr);
 }

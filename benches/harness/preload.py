@@ -10,7 +10,7 @@ from harness.servers import Server
 def preload(servers: Sequence[Server], source: Path, *compiler_options: str) -> None:
     """Acts from the next start on."""
     library = servers[0].workspace.folder / source.with_suffix(".so").name
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", *compiler_options, "-o", library, source], check=True)
+    subprocess.run(["cc", "-std=c23", "-O2", "-shared", "-fPIC", *compiler_options, "-o", library, source], check=True)
 
     for server in servers:
         server.environment["LD_PRELOAD"] = str(library)
