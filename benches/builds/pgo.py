@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds target/pgo/sterna with profile-guided optimisation: compiles `dist` with counters, runs typical loads, and compiles it again.
 
-Needs Linux, Python 3.11, redis-benchmark and `rustup component add llvm-tools`. Takes about 20 minutes on two processors.
+Needs Linux, Python 3.15, redis-benchmark and `rustup component add llvm-tools`. Takes about 20 minutes on two processors.
 """
 
 import argparse

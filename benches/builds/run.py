@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares builds of Sterna in turns, and prints the median of each figure.
 
-Needs Linux, Python 3.11, and for the row `rates` redis-benchmark.
+Needs Linux, Python 3.15, and for the row `rates` redis-benchmark.
 """
 
 import csv

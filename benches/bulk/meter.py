@@ -39,7 +39,7 @@ class Reading:
     full_compactions: int
 
     @classmethod
-    def of(cls, node: Node) -> "Reading":
+    def of(cls, node: Node) -> Reading:
         compaction_cpu_s = node.process.cpu_s_of_threads(COMPACTION_THREADS)
         engine_cpu_s = node.process.cpu_s_of_threads(ENGINE_THREADS)
         return cls(time.monotonic(), node.cpu_s(), compaction_cpu_s, engine_cpu_s, node.count_in_log(FULL_COMPACTION_LINE))

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what it costs to copy, save and drop a whole keyspace: three nodes, one partition, and random values.
 
-Needs Linux and Python 3.11, and Redis for `disk` and `export-rdb`. The data is in TMPDIR, which needs 10 times its size plus 4 GB for each
+Needs Linux and Python 3.15, and Redis for `disk` and `export-rdb`. The data is in TMPDIR, which needs 10 times its size plus 4 GB for each
 build. The exit code is 1 if a step fails, or if any data is wrong after it. benches/README.md explains the figures.
 """
 

@@ -5,7 +5,7 @@ third is stopped. Prints the size, the disk space and the memory over time, and 
 A client reads 32 keys at once, and writes those that are missing. Keys have Zipf's distribution. Half of the reads are for keys that all
 regions share, and half for keys of the client's region. Redis gets the same reads in the same order.
 
-Needs Linux, Python 3.11 and Redis. The exit code is 1 if the size exceeds 110 %, the hits are more than two points below those of Redis,
+Needs Linux, Python 3.15 and Redis. The exit code is 1 if the size exceeds 110 %, the hits are more than two points below those of Redis,
 or the regions differ.
 """
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one node with much data: its stalls, its memory, its disk, and its start after a crash.
 
-Needs Linux, Python 3.11 and a C compiler. Eight clients send pipelines of 32 commands with random values, and check what they read.
+Needs Linux, Python 3.15 and a C compiler. Eight clients send pipelines of 32 commands with random values, and check what they read.
 The data is in TMPDIR, which needs 1.5 times its size plus 3 GB.
 The exit code is 1 if a request fails, a value is wrong, or a goal is missed.
 """

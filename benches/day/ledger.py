@@ -24,14 +24,14 @@ def version_of(value: bytes) -> int:
 class Ledger:
     """The versions of each key count up from 0, which is a missing key. Only one client at a time may write a key."""
 
-    acknowledged: "array[int]"
-    sent: "array[int]"
+    acknowledged: array[int]
+    sent: array[int]
     # A write that has failed may still take effect, even after a later one.
     failed: set[tuple[int, int]] = field(default_factory=set)
     _growing: threading.Lock = field(default_factory=threading.Lock)
 
     @classmethod
-    def empty(cls, count: int) -> "Ledger":
+    def empty(cls, count: int) -> Ledger:
         return cls(array("I", [0]) * count, array("I", [0]) * count)
 
     def all_keys(self) -> range:
@@ -43,7 +43,7 @@ class Ledger:
             self.acknowledged.append(0)
             return len(self.sent) - 1
 
-    def since(self, acknowledged: "array[int]") -> "Ledger":
+    def since(self, acknowledged: array[int]) -> Ledger:
         """What a snapshot may hold that was taken between an earlier copy of `acknowledged` and now."""
         sent = self.sent[:]
         return Ledger(acknowledged + array("I", [0]) * (len(sent) - len(acknowledged)), sent, self.failed)

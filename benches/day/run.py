@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A day in the life of a cluster: three nodes with one large partition are restarted, repaired and grown while clients write.
 
-Needs Linux and Python 3.11. The data is in TMPDIR, which needs 8 times its size plus 5 GB, and more with --table.
+Needs Linux and Python 3.15. The data is in TMPDIR, which needs 8 times its size plus 5 GB, and more with --table.
 The exit code is 1 if a step fails, an acknowledged write is lost, a client gets an error outside the switch of the growth,
 a node takes more than 2 GiB of memory, or a goal of --compare is missed. benches/README.md explains the figures.
 """

@@ -41,7 +41,7 @@ class Day:
     switches: list[tuple[float, float]] = field(default_factory=list)
     figures: Figures = field(init=False)
 
-    def take(self, step: Callable[["Day"], None]) -> Figures:
+    def take(self, step: Callable[[Day], None]) -> Figures:
         figures = self.figures = Figures(step.__name__)
         tally = self.load.tally = Tally()
 

@@ -120,7 +120,7 @@ class Etcd(Server):
         self.peer_urls = peer_urls
 
     @classmethod
-    def start_cluster(cls, workspace: Workspace, binary: Path) -> list["Etcd"]:
+    def start_cluster(cls, workspace: Workspace, binary: Path) -> list[Etcd]:
         peer_urls = {f"etcd-{number}": f"http://{HOST}:{workspace.free_port()}" for number in (1, 2, 3)}
         members = [cls(workspace, binary, name, peer_urls) for name in peer_urls]
         for member in members:

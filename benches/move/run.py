@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Moves keys of all types from Redis into three regions, and back out of another region. Prints the times and the peak memory.
 
-Needs Linux, Python 3.11, and Redis 7 or later, or Valkey. The exit code is 1 if a value, a time of expiry or a group of consumers differs.
+Needs Linux, Python 3.15, and Redis 7 or later, or Valkey. The exit code is 1 if a value, a time of expiry or a group of consumers differs.
 """
 
 import argparse

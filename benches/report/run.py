@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one build of Sterna beside its peers, and writes the tables and pictures of docs/benchmarks.md.
 
-Needs Linux, Python 3.11, redis-benchmark, and sterna-load, which `cargo build --release --workspace` puts beside BINARY.
+Needs Linux, Python 3.15, redis-benchmark, and sterna-load, which `cargo build --release --workspace` puts beside BINARY.
 The peers are etcd, redis-server, valkey-server and kvrocks. The page names those that are neither beside BINARY nor in PATH.
 The results are saved after each turn. Naming sections replaces only these, and needs the build that has measured the others.
 The exit code is 1 if a turn has failed.

@@ -5,7 +5,7 @@ Clients send each key to the cluster port of its leader, and every partition get
 twice. With the same number of clients, as many writes share a log entry as with three nodes, but fewer share a packet or a sync. With as
 many clients for each node, a node has as many writes in flight, and its entries are larger.
 
-Needs Linux, Python 3.11 and redis-benchmark. Takes about two minutes.
+Needs Linux, Python 3.15 and redis-benchmark. Takes about two minutes.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What clients notice of pauses, slow disks and overload, on three real nodes.
 
-Needs Linux, Python 3.11, a C compiler, and for slow syncs strace with the right to attach. The exit code is 1 if Sterna misses a goal.
+Needs Linux, Python 3.15, a C compiler, and for slow syncs strace with the right to attach. The exit code is 1 if Sterna misses a goal.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures from outside how regions catch up: real nodes, random values, and a relay that shapes the links and counts bytes.
 
-Needs Linux and Python 3.11. Round trips take 150 ms unless a row says otherwise. Several runs can share a machine.
+Needs Linux and Python 3.15. Round trips take 150 ms unless a row says otherwise. Several runs can share a machine.
 The data is in TMPDIR. The exit code is 1 if a goal is missed.
 """
 
