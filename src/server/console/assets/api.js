@@ -32,7 +32,7 @@ export function setToken(token) {
  * By default a GET, or with a body a POST.
  * @param {string} path
  * @param {object} [body]
- * @param {keyof TIMEOUT_MS} [method]
+ * @param {keyof typeof TIMEOUT_MS} [method]
  * @param {string} [tableRead] an operation of DynamoDB that changes nothing
  * @returns {Promise<unknown>}
  */
