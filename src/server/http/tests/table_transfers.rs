@@ -385,6 +385,34 @@ async fn an_import_takes_the_newest_generation_in_any_order() {
     setup.expect(None, "export - -k tables", "with --all").await;
 }
 
+/// This is why `Cargo.toml` holds serde_json back.
+#[tokio::test]
+async fn an_item_with_a_name_that_serde_json_reserves_comes_back_from_a_backup() {
+    let setup = Setup::new().await;
+
+    // The name comes first in the item's JSON, which is sorted.
+    let update = json!({
+        "Key": {"id": {"S": "a"}, "n": {"N": "7"}},
+        "UpdateExpression": "SET #name = :value",
+        "ExpressionAttributeNames": {"#name": "$serde_json::private::RawValue"},
+        "ExpressionAttributeValues": {":value": {"S": "x"}},
+    });
+    setup.write(&[put("a", 1)]).await;
+    setup.call("UpdateItem", update).await;
+
+    setup.succeed("backup @b", "").await;
+    setup.succeed("restore @b -k wide --as tables", "").await;
+
+    let scan = json!({
+        "TableName": "orders",
+        "Select": "COUNT",
+        "FilterExpression": "attribute_exists(#name)",
+        "ExpressionAttributeNames": {"#name": "$serde_json::private::RawValue"},
+    });
+    let reply = setup.client.call_dynamodb("tables", "Scan", &scan).await;
+    assert_eq!(reply.unwrap()["Count"], 1);
+}
+
 #[tokio::test]
 async fn the_largest_item_comes_back_through_an_export() {
     let setup = Setup::new().await;
