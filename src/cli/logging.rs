@@ -126,6 +126,10 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, CleanFields> for Wit
         mut out: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
+        if is_cache_advice(event) {
+            return Ok(());
+        }
+
         if event.metadata().target() == NOTE_TARGET {
             let note = format!("note: {}", Line::of_event(event).message);
             return match self.0 {
@@ -147,6 +151,13 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, CleanFields> for Wit
         let target = event.metadata().target();
         out.write_str(&line.replacen(target, &old_name(target), 1))
     }
+}
+
+/// On a machine with many processors, the engine advises a larger cache at each start, so that it can hold whole filters. Ours are
+/// partitioned. The same module also warns of real faults, so only the text tells them apart.
+fn is_cache_advice(event: &Event<'_>) -> bool {
+    let is_warning = *event.metadata().level() == Level::WARN;
+    is_warning && (Line::of_event(event).message).starts_with("Cache shard capacity is less than")
 }
 
 fn old_name(target: &str) -> String {
@@ -189,6 +200,24 @@ fn with_moved_modules(filter: Targets) -> Targets {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_engines_advice_on_its_cache_is_left_out() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let layer = tracing_subscriber::fmt::layer()
+            .fmt_fields(CleanFields)
+            .event_format(WithOldNames(LogFormat::Text))
+            .with_writer(file.reopen().unwrap());
+
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
+            tracing::warn!("Cache shard capacity is less than 1 MB, which may cause");
+            tracing::warn!("Version GC failed");
+        });
+
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(log.lines().count(), 1, "{log}");
+        assert!(log.contains("Version GC failed"), "{log}");
+    }
 
     #[test]
     fn the_log_names_modules_as_earlier_releases_do() {
