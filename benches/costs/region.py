@@ -24,7 +24,7 @@ METRICS = {
     "sterna_net_sent_messages_total": "messages",
     "sterna_sent_bytes_total": "bytes",
 }
-ALLOCATOR_CALLS = re.compile(r"^cfn=mi_(?:m|z|re)alloc_aligned(?:'\d+)?\ncalls=(\d+)", re.MULTILINE)
+ALLOCATOR_CALLS = re.compile(r"^cfn=mi_(?:w[mz]alloc_small|(?:m|z|re)alloc(?:_aligned)?)(?:'\d+)?\ncalls=(\d+)", re.MULTILINE)
 
 
 class Region(Cluster):

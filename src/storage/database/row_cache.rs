@@ -11,7 +11,7 @@ use sterna_core::ColumnFamily;
 pub(super) const VALUE_BYTES_MAX: usize = 16 << 10;
 /// The memory overhead of a row, in bytes.
 const ROW_BYTES: usize = 200;
-/// The cache remembers as many evicted names as it would hold rows of this size.
+/// From this, the cache estimates its number of rows, so that a small one has few shards.
 const USUAL_ROW_BYTES: u64 = 1 << 10;
 
 /// The cache, as one version of the database sees it. Each commit begins a version.
