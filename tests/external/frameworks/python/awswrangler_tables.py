@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["awswrangler==3.17.*"]
+# dependencies = ["awswrangler==3.19.*"]
 # ///
 """The AWS SDK for pandas: writes a data frame in one region, and reads it with PartiQL in the other."""
 

@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["django==5.2.*", "django-cacheops==7.*"]
+# dependencies = ["django==6.1.*", "django-cacheops==7.*"]
 # ///
 """django-cacheops: one region caches a query while the other invalidates its tag. The next invalidation must find that entry."""
 

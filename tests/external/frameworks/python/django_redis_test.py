@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["django==5.2.*", "django-redis==7.0.*"]
+# dependencies = ["django==6.1.*", "django-redis==7.0.*"]
 # ///
 """django-redis: what it adds to Django's cache: time to live, patterns, locks."""
 

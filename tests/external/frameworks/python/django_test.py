@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["django==5.2.*", "redis==8.2.*"]
+# dependencies = ["django==6.1.*", "redis==8.2.*"]
 # ///
 """Django's own cache for Redis, and sessions in it."""
 

@@ -1,5 +1,5 @@
 # /// script
-# dependencies = ["huey==3.5.*", "redis==8.2.*"]
+# dependencies = ["huey==3.6.*", "redis==8.2.*"]
 # ///
 """Huey: a consumer process, results, a retry, a delayed task, a failure, a pipeline, a lock, and one that expires."""
 
