@@ -1,7 +1,8 @@
 // connect-redis: log in at one endpoint, be known at the other, log out.
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
-const { RedisStore } = require("connect-redis");
+// By its folder, because its name is only for `import`, which ignores NODE_PATH.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis`);
 const express = require("express");
 const session = require("express-session");
 const { createClient } = require("redis");
