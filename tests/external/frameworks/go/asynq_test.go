@@ -7,15 +7,15 @@ import (
 	"os"
 	"testing"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/hibiken/asynq"
 )
 
 func TestAsynq(t *testing.T) {
 	endpoint, err := asynq.ParseRedisURI(os.Getenv("ENDPOINT"))
 	check(t, err)
-	queue := uuid.NewString()
+	queue := uuid.New().String()
 	client := asynq.NewClient(endpoint)
 	defer client.Close()
 	inspector := asynq.NewInspector(endpoint)

@@ -7,8 +7,8 @@ import (
 	"os"
 	"testing"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/redis/go-redis/v9"
 )
 
@@ -16,7 +16,7 @@ func TestGoRedis(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	here, there := connect(t, "ENDPOINT"), connect(t, "OTHER_ENDPOINT")
-	name := uuid.NewString()
+	name := uuid.New().String()
 
 	check(t, here.Set(ctx, name, "value", time.Minute).Err())
 	for deadline := time.Now().Add(time.Second); there.Get(ctx, name).Val() != "value"; time.Sleep(20 * time.Millisecond) {

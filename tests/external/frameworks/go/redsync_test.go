@@ -6,10 +6,10 @@ import (
 	"os"
 	"testing"
 	"time"
+	"uuid"
 
 	"github.com/go-redsync/redsync/v4"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
-	"github.com/google/uuid"
 	"github.com/redis/go-redis/v9"
 )
 
@@ -19,7 +19,7 @@ func TestRedsync(t *testing.T) {
 	client := redis.NewClient(options)
 	defer client.Close()
 	locks := redsync.New(goredis.NewPool(client))
-	name := uuid.NewString()
+	name := uuid.New().String()
 
 	first := locks.NewMutex(name, redsync.WithExpiry(time.Minute))
 	second := locks.NewMutex(name, redsync.WithTries(100), redsync.WithRetryDelay(20*time.Millisecond))

@@ -6,8 +6,8 @@ import (
 	"os"
 	"testing"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/redis/rueidis"
 )
 
@@ -15,7 +15,7 @@ func TestRueidis(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	here, there := connectRueidis(t, "ENDPOINT"), connectRueidis(t, "OTHER_ENDPOINT")
-	name := uuid.NewString()
+	name := uuid.New().String()
 
 	// The client would keep a value for an hour, so only an invalidation lets it see another one. "" is a missing key.
 	awaitCached := func(client rueidis.Client, expected string) {
