@@ -92,7 +92,7 @@ def install_java(pom: Path) -> str:
     listed = INSTALLED / "java" / "class-path"
     if not listed.exists() or listed.stat().st_mtime < pom.stat().st_mtime:
         listed.unlink(missing_ok=True)
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
         folders = [f"-Dmaven.repo.local={listed.with_name('repository')}", f"-Dmdep.outputFile={listed}"]
         run("Java", ["mvn", "--quiet", "--batch-mode", "--file", pom, *folders, goal])
     return listed.read_text()

@@ -4,12 +4,12 @@ import java.util.Arrays;
 import java.util.Scanner;
 import java.util.stream.Collectors;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.JedisCluster;
+import redis.clients.jedis.RedisClusterClient;
 
 class JedisWriter {
     public static void main(String[] arguments) {
         var nodes = Arrays.stream(arguments).skip(1).map(HostAndPort::from).collect(Collectors.toSet());
-        try (JedisCluster client = new JedisCluster(nodes)) {
+        try (RedisClusterClient client = RedisClusterClient.create(nodes)) {
             for (Scanner lines = new Scanner(System.in); lines.hasNextLine(); ) {
                 String[] words = lines.nextLine().split(" ");
                 try {

@@ -10,10 +10,9 @@ import java.util.Scanner;
 
 class LettuceWriter {
     public static void main(String[] arguments) {
-        // Without these settings, Lettuce waits a minute for a dead node, and never asks who has its slots. That is so with Redis, too.
+        // Without these settings, Lettuce waits a minute for a dead node, and is slow to ask who has its slots. That is so with Redis, too.
         var nodes = Arrays.stream(arguments).skip(1).map(address -> RedisURI.create("redis://" + address + "?timeout=2s")).toList();
         var refresh = ClusterTopologyRefreshOptions.builder()
-            .enableAllAdaptiveRefreshTriggers()
             .adaptiveRefreshTriggersTimeout(Duration.ofSeconds(1))
             .enablePeriodicRefresh(Duration.ofSeconds(5));
         try (RedisClusterClient cluster = RedisClusterClient.create(nodes)) {

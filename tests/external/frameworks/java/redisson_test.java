@@ -10,6 +10,7 @@ import org.redisson.Redisson;
 import org.redisson.api.RMapCacheNative;
 import org.redisson.api.RedissonClient;
 import org.redisson.api.listener.MapExpiredListener;
+import org.redisson.api.map.PutArgs;
 import org.redisson.api.redisnode.RedisNodes;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
@@ -32,10 +33,10 @@ class RedissonTest {
 
     static void use(RMapCacheNative<String, String> here, RMapCacheNative<String, String> there) throws InterruptedException {
         AtomicBoolean isNotified = new AtomicBoolean();
-        there.addListener((MapExpiredListener) name -> isNotified.set(true));
+        there.addListener((MapExpiredListener) (name, field) -> isNotified.set(true));
 
         here.put("code", "1234", SHORT);
-        here.putAll(Map.of("renewed", "a", "kept", "b"), SHORT);
+        here.putAll(PutArgs.entries(Map.of("renewed", "a", "kept", "b")).timeToLive(SHORT));
         await("the entries arrive", () -> there.size() == 3);
         check("an entry is not replaced", "1234".equals(there.putIfAbsent("code", "other", SHORT)));
         check("an entry is renewed", there.expireEntry("renewed", Duration.ofHours(1)));
