@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from costs.cases import CASES, Client, store_old_keys
+from costs.cases import CASES, PIPELINE, Client, store_old_keys
 from costs.region import Region
 from harness.cli import program, run_main
 
@@ -31,7 +31,17 @@ TOLERANCES = {"allocations": 0.01, "instructions": 0.04, "bytes": 0.08}
 
 
 def count_work(binary: Path) -> Figures:
-    """The mean work for a request on a single node."""
+    """The mean work for each request on a single node."""
+    # A node counts its first 2,000 commands to find the busiest keys, and then a random sample, which makes the allocations vary.
+    # The pipelines have nearly that many commands, so they get a node of their own.
+    pipelines = [name for name in CASES if name.startswith(f"{PIPELINE} ")]
+    others = [name for name in CASES if name not in pipelines]
+
+    figures = count_on_new_node(binary, others) | count_on_new_node(binary, pipelines)
+    return {name: figures[name] for name in CASES}
+
+
+def count_on_new_node(binary: Path, names: list[str]) -> Figures:
     with Region(binary, size=1) as region:
         region.start()
         prepare(Client(region.nodes[0]))
@@ -42,7 +52,8 @@ def count_work(binary: Path) -> Figures:
         region.slow_clocks()
 
         figures = {}
-        for name, send in CASES.items():
+        for name in names:
+            send = CASES[name]
             for key in WARM_KEYS:
                 send(client, key)
 
