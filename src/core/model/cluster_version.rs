@@ -7,7 +7,7 @@
 /// - Add a [`Feature`] and a row to the table in `docs/reference/format.md`, and raise this number once for each release.
 /// - Read the form always, but write it only if the cluster has reached that version (`Revision::cluster_version` in the stored topology).
 /// - Never change the old forms, and go on writing them where they suffice.
-pub const CLUSTER_VERSION: u16 = 11;
+pub const CLUSTER_VERSION: u16 = 12;
 
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
@@ -225,6 +225,22 @@ pub enum Feature {
     LateEntries,
     /// A snapshot has the rows as its sender stores them, with their heads, so that its receiver need not convert them.
     HeadsInSnapshots,
+    /// Nodes remember how far the disks of their neighbours were, and say so when they greet. This depends on the version of the connection.
+    DiskPositions,
+    /// A keyspace with `regions` is confined, unless it says otherwise.
+    ConfinedByDefault,
+    /// The default of `replication` is decided for each region.
+    RegionalReplication,
+    /// Tokens name the ids of their keyspaces, so a drop ends their rights.
+    TokenKeyspaceIds,
+    /// A flush logs its version vector, and keeps the values of its last seconds for a follower.
+    FlushVectors,
+    /// The log entry of a pop has its reply, which an outcome query returns.
+    LoggedReplies,
+    /// `WATCH` remembers a version vector, so it outlasts a change of the leader.
+    WatchVectors,
+    /// `encrypted_volumes` in the topology file.
+    EncryptedVolumes,
 }
 
 impl Feature {
@@ -324,6 +340,14 @@ impl Feature {
             | Self::RefuseAfter
             | Self::LateEntries
             | Self::HeadsInSnapshots => 11,
+            Self::DiskPositions
+            | Self::ConfinedByDefault
+            | Self::RegionalReplication
+            | Self::TokenKeyspaceIds
+            | Self::FlushVectors
+            | Self::LoggedReplies
+            | Self::WatchVectors
+            | Self::EncryptedVolumes => 12,
         }
     }
 
