@@ -65,6 +65,7 @@ impl Lane {
     pub fn of(message: &Message) -> Self {
         match message {
             Message::Hello { .. }
+            | Message::Greeting(..)
             | Message::IsMember { .. }
             | Message::Removed(_)
             | Message::Leading(_)

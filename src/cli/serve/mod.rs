@@ -335,6 +335,7 @@ impl ServeArgs {
                 () = handle.replaced() => {}
                 () = volume::replaced(&data, &self.data) => {}
                 () = handle.restart_needed() => ending = Ending::Restart,
+                () = handle.refuted() => ending = Ending::Restart,
             }
         };
         let greeting = match tls {

@@ -27,9 +27,9 @@ use crate::replicate::{RegionMessage, Replicator};
 use crate::{Disk, NodeId, PartitionId, RegionId, StoreError, Time};
 
 pub use cluster::{
-    COLOCATION_ENTRIES_MIN, ClockDifferences, ColocationChange, DiskDelay, DiskId, DiskReading,
-    Growth, Inventory, Keyspace, Layout, METADATA, RequestLimits, SettledReport, UTILISATION_EVERY,
-    WitnessRecord, node_of, replica_id,
+    COLOCATION_ENTRIES_MIN, ClockDifferences, ColocationChange, DiskDelay, DiskHistory, DiskId,
+    DiskPosition, DiskReading, Growth, Inventory, Keyspace, Layout, METADATA, RequestLimits,
+    SettledReport, UTILISATION_EVERY, WitnessRecord, node_of, replica_id,
 };
 pub use context::{
     CHUNK_BYTES, DELETE_AFTER, LOG_BYTES_MAX, LOG_ENTRIES_MAX, NodeConfig, UNAPPLIED_BYTES_MAX,
@@ -39,8 +39,8 @@ pub use link::{LinkMessage, Receipt, Segment, TransportReport, Usage};
 pub use protocol::{
     Answer, Attempt, Changed, ClientStatus, ClockReading, ConsensusMessages, DiskSpace, Fence,
     Fenced, Forward, Hello, Input, Inquiry, InquiryBody, Invalidation, LogPosition, Message,
-    MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Report,
-    RequestId, SnapshotChunk, Topic, TopicKind, TrackingMessage, VersionReport,
+    MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Recollection,
+    Report, RequestId, SnapshotChunk, Topic, TopicKind, TrackingMessage, VersionReport,
 };
 pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
 pub use status::{
@@ -57,7 +57,7 @@ pub use timing::{CALLER_GRACE, COMMAND_TIMEOUT, TICK};
 use cluster::{GroupTuning, LeaderHints};
 use context::{Context, DeletedReplicas};
 use protocol::Outbox;
-use replica::{Leading, Replica};
+use replica::{Leading, LostEntries, Replica};
 use requests::{Pending, ReplyTo};
 use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
 use status::Handicaps;
@@ -244,6 +244,7 @@ impl Node {
             }
             Input::Layout(layout) => self.on_layout(clocks, *layout),
             Input::DiskReading(reading) => self.on_disk_reading(clocks.time, reading),
+            Input::LogEnd(end) => self.context.log_end = end,
             Input::Utilisation(percent) => self.on_utilisation(clocks.time, percent),
             Input::Tracked(keyspaces) => {
                 StepContext::new(clocks, &self.context, &mut self.services)
@@ -472,10 +473,14 @@ impl Node {
             if is_turn_taken && !has_turn(replica) {
                 return Proposal::Later;
             }
-            let index = match replica.leading() {
-                Some(leading) if leading.must_wait(merge) => return Proposal::Later,
-                leading => leading.and_then(|mut it| it.propose(merge)),
+            let Some(mut leading) = replica.leading() else {
+                return Proposal::Rejected;
             };
+            if leading.awaits_numbering_for(merge) || leading.must_wait(merge) {
+                return Proposal::Later;
+            }
+
+            let index = leading.propose(merge);
             admission.on_backlog_proposed(partition, replica.load(&self.context));
             index.map_or(Proposal::Rejected, Proposal::At)
         });
@@ -576,7 +581,10 @@ impl Node {
             neighbour.heard_at = clocks.time;
         }
         match message {
-            Message::Hello(hello) => self.on_hello(clocks, from, hello),
+            Message::Hello(hello) => self.on_hello(clocks, from, hello, Recollection::default()),
+            Message::Greeting(hello, recollection) => {
+                self.on_hello(clocks, from, hello, *recollection)
+            }
             Message::Consensus(ConsensusMessages { clock, messages }) => {
                 let layout = &self.context.config.layout;
                 if !self.context.clock.admits(clocks.time, from, clock, layout) {
@@ -584,13 +592,7 @@ impl Node {
                 }
                 self.services.see_timestamp(clocks, clock);
                 for (partition, message) in messages {
-                    if self.context.disk_space_for(partition) == DiskSpace::Full {
-                        continue;
-                    }
-                    self.add_late_voter(clocks, partition, &message);
-                    self.update_raft(partition, clocks, |replica, step| {
-                        replica.on_raft_message(from, message, step);
-                    });
+                    self.on_raft_message(clocks, from, partition, message);
                 }
             }
             Message::Region {
@@ -680,6 +682,28 @@ impl Node {
             | Message::Parcel(_)
             | Message::Connections(_)
             | Message::Inquiry(_) => {}
+        }
+    }
+
+    fn on_raft_message(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        partition: PartitionId,
+        message: sterna_consensus::Message,
+    ) {
+        let is_full = self.context.disk_space_for(partition) == DiskSpace::Full;
+        if is_full || self.defers_election(partition, &message.body) {
+            return;
+        }
+        self.add_late_voter(clocks, partition, &message);
+
+        let mut result = Ok(());
+        self.update_raft(partition, clocks, |replica, step| {
+            result = replica.on_raft_message(from, message, step);
+        });
+        if result == Err(LostEntries) {
+            self.on_refuted(clocks, from);
         }
     }
 

@@ -42,7 +42,7 @@ impl Replicator {
         limit.filter(|_| Feature::Floors.is_in(state.cluster_version))
     }
 
-    fn may_be_emptied(&self, state: &State) -> bool {
+    pub(super) fn may_be_emptied(&self, state: &State) -> bool {
         state.cache.was_cache() || self.garbage_bytes_max(state).is_some()
     }
 

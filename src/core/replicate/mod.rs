@@ -16,6 +16,7 @@ mod garbage;
 mod lag;
 mod legacy;
 mod message;
+mod numbering;
 mod outlines;
 mod parts;
 mod receive;

@@ -424,6 +424,8 @@ impl EventLoop {
 
         let reading = self.shared.store.disk_reading(silence);
         self.node.step(now, Input::DiskReading(reading));
+        self.node
+            .step(now, Input::LogEnd(self.shared.store.log_end()));
         self.check_space(now);
     }
 
@@ -592,6 +594,14 @@ fn log_report(shared: &NodeState, report: &Report) {
                 "this replica contradicts the others of its region and was excluded"
             );
             shared.set_warning("diverged", Some(diverged_warning(node)));
+        }
+        Report::OldCopy(peer) => {
+            let warning = format!(
+                "{node} runs on an old copy of its data directory: {} has seen it further. It takes no part until it has restarted as \
+                 a new member: see `A node starts on an old copy` in docs/recovery.md",
+                name(*peer)
+            );
+            shared.set_warning("old copy", Some(warning));
         }
         Report::SlowSyncs(are_slow) => {
             let warning = are_slow.then(|| {

@@ -62,6 +62,8 @@ pub(super) struct NodeState {
     pub(super) founding: Founding,
     pub(super) membership: Arc<SharedMembership>,
     pub(super) is_removed: watch::Sender<bool>,
+    /// Whether the data directory is an old copy, and says so.
+    pub(super) is_old_copy: watch::Sender<bool>,
     pub(super) forced_removal: watch::Sender<ForcedRemoval>,
     /// The cluster has a later topology that this node cannot use.
     pub(super) is_outdated: AtomicBool,

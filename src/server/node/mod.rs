@@ -6,6 +6,7 @@ mod client_status;
 mod client_writes;
 mod clock;
 mod disk;
+mod disk_history;
 mod event_loop;
 mod exit;
 mod filling;

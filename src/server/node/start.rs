@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
 use super::disk;
+use super::disk_history;
 use super::event_loop::{EventLoop, LoopState};
 use super::filling;
 use super::founding::{Founding, TOPOLOGY_FILE, mark_if_new, report_of};
@@ -213,7 +214,8 @@ impl RunningNode {
         let unchecked = (options.revision.epoch == 0).then(|| Arc::clone(&options.file));
         let opened = Tasks::blocking(move || {
             let open = || -> Result<_, Error> {
-                let files = Store::open(&directory, &store_options)?;
+                let mut files = Store::open(&directory, &store_options)?;
+                let history = disk_history::begin_run(directory.path(), &mut files)?;
                 let mut config = NodeConfig {
                     disk: files.disk(),
                     process: ProcessId(fastrand::u64(..)),
@@ -234,6 +236,7 @@ impl RunningNode {
                 };
                 config.set_patience(options.patience);
                 let (mut node, writer) = Node::open(now, config, &files)?;
+                node.restore_disk_history(history);
                 node.restore_witness_record(witness::load(directory.path()));
                 Ok((files, node, writer))
             };
@@ -292,6 +295,7 @@ impl RunningNode {
             founding: Founding::new(has_version.then(|| report_of(&options.revision))),
             membership,
             is_removed: sync::watch::Sender::new(false),
+            is_old_copy: sync::watch::Sender::new(false),
             forced_removal: sync::watch::Sender::default(),
             is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
@@ -371,6 +375,11 @@ impl RunningNode {
             tasks.stopping(),
         ));
         tasks.spawn(sizes::run(handle.clone(), tasks.stopping()));
+        tasks.spawn(disk_history::run(
+            handle.clone(),
+            data.clone(),
+            tasks.stopping(),
+        ));
         tasks.spawn(witness::run(handle.clone(), data.clone(), tasks.stopping()));
         if options.mode == StartMode::ExportOnly {
             let warning = Some(sterna_wire::status::EXPORT_ONLY.to_owned());

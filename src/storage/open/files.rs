@@ -133,6 +133,25 @@ impl StoreFiles {
         self.identity.disk
     }
 
+    /// Gives the disk a new id, and keeps all data. Its replicas lose their votes, and join their groups again as learners.
+    ///
+    /// # Errors
+    /// The store in the data directory cannot be written.
+    pub fn take_new_disk_id(&mut self, data: &Path) -> Result<(), Error> {
+        self.identity.disk = DiskId(fastrand::u32(1..));
+        self.identity.number += 1;
+        self.engine
+            .commit([self.identity.change()], self.identity.tail())?;
+        self.snapshot = self.engine.snapshot();
+
+        kept_log::write_owner(data, self.identity.node, self.disk())
+    }
+
+    /// Where the write-ahead log ended before this start, as in [`Input::LogEnd`](sterna_core::node::Input::LogEnd).
+    pub fn log_end_at_open(&self) -> u64 {
+        self.wal.end_at_open
+    }
+
     /// Whether the node has received or written data of a partition.
     pub(super) fn has_data(&self, partition: PartitionId) -> bool {
         let saved = self.wal.groups().get(&partition);

@@ -42,13 +42,19 @@ impl KeptLog {
             return Ok(None);
         }
 
+        // The log has outlived a store before. Its disk may have taken another id since, so only the link has its name.
+        if inside.is_symlink() {
+            let target = fs::read_link(&inside).map_err(file_error("read the link", &inside))?;
+            let name = target
+                .file_name()
+                .map(|it| it.to_string_lossy().into_owned());
+            return Ok(name.map(|name| Self { disk, name }));
+        }
+
         let kept = Self {
             disk,
             name: format!("{NAME_PREFIX}{:08x}", disk.0),
         };
-        if inside.is_symlink() {
-            return Ok(Some(kept));
-        }
 
         // The link comes first, because some file systems have none. The log then stays in its store.
         let link = inside.with_extension("link");
@@ -211,6 +217,23 @@ mod tests {
             assert_eq!(after.segments().len(), 1);
             assert_eq!(after.applied_index(OWN[0]).unwrap(), 0);
         }
+    }
+
+    #[test]
+    fn a_kept_log_outlives_a_new_disk_id() {
+        let directory = store_with_log(3);
+        let data = directory.path();
+        let mut before = damage_database(data);
+        let (old_disk, log) = (before.disk(), before.log(OWN[0]));
+
+        before.take_new_disk_id(data).unwrap();
+        let disk = before.disk();
+        assert_ne!(disk, old_disk);
+        drop(before);
+        assert_eq!(open(data, Replace).unwrap().disk(), disk);
+
+        let after = damage_database(data);
+        assert_eq!((after.disk(), after.log(OWN[0])), (disk, log));
     }
 
     /// Just after an upgrade, only an operator can have the store of the earlier build set aside.

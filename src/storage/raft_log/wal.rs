@@ -71,6 +71,11 @@ enum Record {
 /// The last log index of each partition in a file. The file is needed until all these entries are compacted.
 type LastIndexes = BTreeMap<PartitionId, LogIndex>;
 
+/// The number of a file, followed by its length in 32 bits. Files are far shorter than that.
+fn as_number(end: Tail) -> u64 {
+    end.source << 32 | end.position.min(u32::MAX.into())
+}
+
 pub(crate) struct Wal {
     directory: PathBuf,
     /// A file of this length gets no further records.
@@ -80,6 +85,8 @@ pub(crate) struct Wal {
     length: u64,
     /// The end of the file before this one.
     previous: Tail,
+    /// [`Self::synced_end`] as the last process has left it.
+    pub(crate) end_at_open: u64,
     /// The allocated length of the file.
     allocated: u64,
     /// What is left of [`WRITES_WITHOUT_ZEROS`].
@@ -145,6 +152,7 @@ impl Wal {
             number,
             length: 0,
             previous: end,
+            end_at_open: as_number(end),
             last_indexes: LastIndexes::new(),
             old_files,
             unpurged_files: None,
@@ -243,6 +251,11 @@ impl Wal {
         let mut bytes = BytesMut::new();
         self.add_sync_mark(&mut bytes);
         self.sync(&bytes)
+    }
+
+    /// The end of the log as one number, which rises with each write and each start.
+    pub(crate) fn synced_end(&self) -> u64 {
+        as_number(self.end())
     }
 
     /// The end of the newest file.

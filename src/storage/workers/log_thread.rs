@@ -83,6 +83,7 @@ impl Worker for LogThread {
 
 impl LogThread {
     pub(super) fn new(wal: Wal, queue: Arc<Queue<LogRequest>>, shared: Arc<StoreState>) -> Self {
+        shared.counters.log_end.store(wal.synced_end(), Relaxed);
         Self {
             wal,
             queue,
@@ -105,6 +106,7 @@ impl LogThread {
         self.is_sealed = false;
 
         let counters = &self.shared.counters;
+        counters.log_end.store(self.wal.synced_end(), Relaxed);
         counters.syncs.fetch_add(1, Relaxed);
         counters.sync_micros.fetch_add(micros(time), Relaxed);
         self.shared.send(Input::LogSynced(ids));

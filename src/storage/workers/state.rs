@@ -38,6 +38,8 @@ pub(super) struct Counters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
     pub(super) sync_latency_micros: AtomicU64,
+    /// How far the write-ahead log is synced.
+    pub(super) log_end: AtomicU64,
     pub(super) queries: AtomicU64,
     pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,

@@ -304,6 +304,11 @@ impl Store {
         }
     }
 
+    /// For [`Input::LogEnd`].
+    pub fn log_end(&self) -> u64 {
+        self.shared.counters.log_end.load(Relaxed)
+    }
+
     /// Sets the partitions that the scrub reads.
     pub fn set_partitions(&self, own_partitions: Vec<PartitionId>) {
         self.shared.own_partitions.store(Arc::new(own_partitions));

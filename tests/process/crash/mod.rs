@@ -13,6 +13,7 @@ mod lost_region;
 mod missing_volume;
 mod mixed;
 mod new_disks;
+mod old_copies;
 mod redis_keys;
 mod twins;
 

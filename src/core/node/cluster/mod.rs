@@ -3,6 +3,7 @@
 
 mod clock;
 mod colocation;
+mod disk_history;
 mod disk_speed;
 mod inventory;
 mod layout;
@@ -12,6 +13,7 @@ mod tuning;
 
 pub use clock::ClockDifferences;
 pub use colocation::{COLOCATION_ENTRIES_MIN, ColocationChange, UTILISATION_EVERY};
+pub use disk_history::{DiskHistory, DiskPosition};
 pub use disk_speed::{DiskDelay, DiskReading};
 pub use inventory::{Inventory, WitnessRecord};
 pub use layout::{DiskId, Growth, Keyspace, Layout, METADATA, RequestLimits, node_of, replica_id};
@@ -19,6 +21,7 @@ pub use settled::SettledReport;
 
 pub(super) use clock::RegionClock;
 pub(super) use colocation::Colocation;
+pub(super) use disk_history::Refutation;
 pub(super) use disk_speed::DiskMeter;
 pub(super) use inventory::Witnessing;
 pub(super) use leader_hints::LeaderHints;

@@ -11,7 +11,8 @@ use sterna_consensus::{Config, ELECTION_TICKS, ReplicaId};
 use crate::evaluation::CommandBatch;
 use crate::model::time::micros;
 use crate::node::cluster::{
-    DiskDelay, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of, replica_id,
+    DiskDelay, DiskHistory, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of,
+    replica_id,
 };
 use crate::node::protocol::{ClockReading, DiskSpace, Hello, NodeReport, ProcessId};
 use crate::node::timing::{FAR_NODE_TIMEOUT, NODE_TIMEOUT, UNHEARD_LIFE};
@@ -131,6 +132,8 @@ pub(crate) struct Neighbour {
     pub(super) deaf_at: Option<Time>,
     /// Its last report. `None` until its first one, and below cluster version 8.
     pub(super) report: Option<Box<NodeReport>>,
+    /// See [`Recollection::numbering_in_doubt`](crate::node::Recollection::numbering_in_doubt).
+    pub(super) numbering_in_doubt: BTreeSet<PartitionId>,
 }
 
 /// The state of a node that its replicas may read.
@@ -143,6 +146,9 @@ pub(super) struct Context {
     pub(super) connected: BTreeSet<NodeId>,
     /// The last known disk of each other node, in all regions. It outlasts the connection.
     pub(super) disks: BTreeMap<NodeId, DiskId>,
+    pub(super) history: DiskHistory,
+    /// See [`Input::LogEnd`](crate::node::Input::LogEnd).
+    pub(super) log_end: u64,
     pub(super) deleted: DeletedReplicas,
     pub(super) disk_space: DiskSpace,
     /// See [`Input::ArchiveBudget`](crate::node::Input::ArchiveBudget).
@@ -169,6 +175,8 @@ impl Context {
             neighbours: BTreeMap::new(),
             connected: BTreeSet::new(),
             disks: BTreeMap::new(),
+            history: DiskHistory::default(),
+            log_end: 0,
             deleted: DeletedReplicas::default(),
             disk_space: DiskSpace::Enough,
             archive_budget: u64::MAX,

@@ -6,5 +6,6 @@ mod layout_change;
 mod links;
 mod neighbours;
 mod observe;
+mod old_copies;
 mod purge;
 mod witnessing;

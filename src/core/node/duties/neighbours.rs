@@ -9,7 +9,9 @@ use super::observe::ISOLATED_TICKS;
 use crate::node::Node;
 use crate::node::cluster::{DiskReading, replica_id};
 use crate::node::context::{Neighbour, NodeConfig};
-use crate::node::protocol::{ClockReading, Hello, Message, NodeReport, Output, Report};
+use crate::node::protocol::{
+    ClockReading, Hello, Message, NodeReport, Output, Recollection, Report,
+};
 use crate::node::replica::Replica;
 use crate::node::requests::Doubt;
 use crate::node::services::StepContext;
@@ -45,7 +47,7 @@ impl Node {
     /// Sends `Hello` and the report. Without the report, the receiver cannot retry the writes that this process misses when it stops.
     fn greet(&mut self, now: Time, node: NodeId) {
         let layout = &self.context.config.layout;
-        if !layout.greets(node) {
+        if !layout.greets(node) || self.is_old_copy() {
             return;
         }
         let is_near = layout.is_near(node);
@@ -198,7 +200,7 @@ impl Node {
             let listed = self.replicas.values().filter(|replica| is_listed(replica));
             listed.map(Replica::partition).filter(is_shared).collect()
         };
-        Message::Hello(Hello {
+        let hello = Hello {
             disk: config.disk,
             epoch: config.layout.epoch,
             uninitialized: partitions(Replica::is_uninitialized),
@@ -206,7 +208,13 @@ impl Node {
             leaderless: partitions(Replica::cannot_serve),
             may_lead: self.context.may_lead() && !self.replicas.values().any(Replica::lacks_state),
             wall: self.context.clock.node(now, config.layout.me),
-        })
+        };
+
+        if Feature::DiskPositions.is_in(layout.cluster_version) {
+            Message::Greeting(hello, Box::new(self.recollection_for(to)))
+        } else {
+            Message::Hello(hello)
+        }
     }
 
     /// Tells the neighbours what this node leads.
@@ -256,11 +264,18 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_hello(&mut self, clocks: ClockReading, from: NodeId, hello: Hello) {
+    pub(crate) fn on_hello(
+        &mut self,
+        clocks: ClockReading,
+        from: NodeId,
+        hello: Hello,
+        recollection: Recollection,
+    ) {
         self.context.disks.insert(from, hello.disk);
+        self.compare_disks(clocks, from, &hello, &recollection);
 
         let layout = &self.context.config.layout;
-        if !layout.greets(from) {
+        if !layout.greets(from) || self.is_old_copy() {
             return;
         }
         if layout.is_near(from) {
@@ -275,6 +290,7 @@ impl Node {
             heard_at: clocks.time,
             deaf_at: None,
             report: None,
+            numbering_in_doubt: recollection.numbering_in_doubt,
         };
         if let Some(known) = self.context.neighbours.get_mut(&from)
             && known.hello.disk == neighbour.hello.disk

@@ -49,6 +49,7 @@ impl Node {
         self.add_outages(&mut view, clocks, own.clone());
         view.witness_record
             .clone_from(&self.context.witnessing.record);
+        view.disk_history.clone_from(&self.context.history);
         view.strong_elsewhere = self.context.config.lost.clone();
         view.strong_elsewhere
             .retain(|it| layout.is_strong(it.keyspace));

@@ -65,6 +65,7 @@ impl Layout {
                 .keyspace
                 .is_none_or(|it| may_see(it) && self.may_see(inquiry.target, it)),
             Message::Hello(_)
+            | Message::Greeting(..)
             | Message::Goodbye { .. }
             | Message::IsMember { .. }
             | Message::Removed(_)

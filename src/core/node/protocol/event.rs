@@ -78,6 +78,8 @@ pub enum Input {
     Layout(Box<Layout>),
     /// How fast the store works. It comes with each tick.
     DiskReading(DiskReading),
+    /// How far the write-ahead log is synced, as a number that rises with each sync. It comes with each tick.
+    LogEnd(u64),
     /// How much of its time the process has lately used, in percent. A node that never hears this takes no leaders from the others.
     Utilisation(u8),
     /// From now on, clients of this node cache keys of these keyspaces.
@@ -130,6 +132,8 @@ pub enum Output {
 pub enum Report {
     /// A replica's data contradicts its Raft group. It no longer takes part.
     Diverged(PartitionId, String),
+    /// This node runs on an old copy of its disk: that node has seen the disk further. It takes no part until it has a new disk id.
+    OldCopy(NodeId),
     /// Whether other nodes have bootstrapped a partition separately, so that this node's replica ignores them. Reported when it changes.
     ForeignGroup(bool),
     /// Whether this node's syncs are slow. Reported when it changes.

@@ -10,7 +10,7 @@ use super::changed_keys::TrackingMessage;
 use super::client_status::ClientStatus;
 use super::fence::{Fence, Fenced, ProcessId};
 use super::parcel::{Parcel, Publication, Topic};
-use crate::node::cluster::{DiskDelay, DiskId, Inventory};
+use crate::node::cluster::{DiskDelay, DiskId, DiskPosition, Inventory};
 use crate::node::link::LinkMessage;
 use crate::node::status::{HandicapReport, RestartCause, WriteTimes};
 use crate::node::store::SnapshotItem;
@@ -137,6 +137,8 @@ pub enum Message {
     Colocate,
     /// What the sender knows of the clients of its forwarded requests, by their numbers. Since cluster version 11.
     ClientStatuses(BTreeMap<u64, ClientStatus>),
+    /// Replaces [`Message::Hello`]. Since cluster version 12.
+    Greeting(Hello, Box<Recollection>),
 }
 
 /// What a node tells its neighbours about itself.
@@ -157,6 +159,17 @@ pub struct Hello {
     pub may_lead: bool,
     /// The sender's wall clock.
     pub wall: Wall,
+}
+
+/// What a node tells a neighbour so that neither relies on an old copy of a disk.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Recollection {
+    /// How far the sender's disk is.
+    pub position: Option<DiskPosition>,
+    /// How far the disks of the receiver were.
+    pub of_receiver: Vec<(DiskId, DiskPosition)>,
+    /// The partitions of which the sender does not know yet that their next change numbers are unused.
+    pub numbering_in_doubt: BTreeSet<PartitionId>,
 }
 
 /// A part of the snapshot of a partition.

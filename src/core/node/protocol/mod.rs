@@ -15,7 +15,7 @@ pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
 pub use fence::{Attempt, Fence, Fenced, ProcessId};
 pub use message::{
     Answer, ConsensusMessages, Forward, Hello, Inquiry, InquiryBody, LogPosition, Message,
-    NodeReport, ReadClaim, SnapshotChunk, VersionReport,
+    NodeReport, ReadClaim, Recollection, SnapshotChunk, VersionReport,
 };
 pub use parcel::{Parcel, Publication, Topic, TopicKind};
 

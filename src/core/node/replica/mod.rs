@@ -69,6 +69,10 @@ fn changes_of(written: &Written, state: &State) -> VersionVector {
     }
 }
 
+/// The log of a replica lacks entries that it has acknowledged, so its disk is an old copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LostEntries;
+
 /// One partition on one node.
 #[derive(Debug)]
 pub(super) struct Replica {
@@ -96,6 +100,8 @@ pub(super) struct Replica {
     snapshot_sends: SnapshotSends,
     snapshot_fetch: Option<SnapshotFetch>,
     readiness: Readiness,
+    /// The region may have used the next change numbers before: see `leader/regions/numbering.rs`.
+    is_numbering_in_doubt: bool,
     /// The role: this exists while the replica leads. See [`Replica::follow_role`].
     leadership: Option<Box<Leader>>,
     proposed: ProposedWrites,
@@ -149,6 +155,7 @@ impl Replica {
             snapshot_sends: SnapshotSends::default(),
             snapshot_fetch: None,
             readiness: Readiness::new(step.layout().is_joining(partition)),
+            is_numbering_in_doubt: true,
             leadership: None,
             proposed: ProposedWrites::default(),
             rounds: Rounds::new(partition),
@@ -254,6 +261,7 @@ impl Replica {
             raft: self.raft.as_mut()?,
             applied: &self.applied,
             readiness: &mut self.readiness,
+            is_numbering_in_doubt: &mut self.is_numbering_in_doubt,
             proposed: &mut self.proposed,
             rounds: &mut self.rounds,
             queries: &mut self.queries,
@@ -288,6 +296,18 @@ impl Replica {
 
     pub(super) fn is_uninitialized(&self) -> bool {
         self.is_uninitialized
+    }
+
+    pub(super) fn is_numbering_in_doubt(&self) -> bool {
+        self.is_numbering_in_doubt
+    }
+
+    /// A follower is sure of the numbering once its leader is: any later leader has the entries that have made it so.
+    fn follow_numbering(&mut self, context: &Context) {
+        let leader = self.leader().and_then(|it| context.neighbours.get(&it));
+        if leader.is_some_and(|it| !it.numbering_in_doubt.contains(&self.partition)) {
+            self.is_numbering_in_doubt = false;
+        }
     }
 
     /// Whether this replica knows nobody who could serve clients. Without its data, a leader cannot.
@@ -372,30 +392,33 @@ impl Replica {
         from: NodeId,
         message: sterna_consensus::Message,
         step: &mut StepContext<'_>,
-    ) {
+    ) -> Result<(), LostEntries> {
         let Some(neighbour) = step.context.neighbours.get(&from) else {
-            return;
+            return Ok(());
         };
         let sender = replica_id(from, neighbour.hello.disk);
         if self.is_foreign(sender, &message) {
             self.on_foreign_message(&message, step.clocks.time);
-            return;
+            return Ok(());
         }
 
-        let Some(raft) = &mut self.raft else { return };
-        if let Err(error) = raft.on_message(sender, message) {
-            match error {
-                Error::Diverged { .. } | Error::Damaged(_) => {
-                    // A replica that has lost log entries must not vote.
-                    self.raft = None;
-                    self.report_diverged(&error, step);
-                }
-                Error::TwoLeaders { .. } | Error::Invalid(_) => {
-                    let report = Report::InvalidMessage(self.partition, from, error.to_string());
-                    step.report(report);
-                }
+        let Some(raft) = &mut self.raft else {
+            return Ok(());
+        };
+        match raft.on_message(sender, message) {
+            Ok(()) => {}
+            Err(Error::Damaged(_)) => return Err(LostEntries),
+            Err(error @ Error::Diverged { .. }) => {
+                // A replica that contradicts its group must not vote.
+                self.raft = None;
+                self.report_diverged(&error, step);
+            }
+            Err(error @ (Error::TwoLeaders { .. } | Error::Invalid(_))) => {
+                let report = Report::InvalidMessage(self.partition, from, error.to_string());
+                step.report(report);
             }
         }
+        Ok(())
     }
 
     /// Answers an `eventual` read from this replica's applied state, unless it must [wait for the writer](ApplyDelay::parks_read).
@@ -740,6 +763,7 @@ impl Replica {
             // Only the evaluator of a leader goes on with a removal.
             self.rounds.forget_removals(u64::MAX, step);
             self.return_reads(step);
+            self.follow_numbering(step.context);
         }
         if !is_resting {
             self.advance(step);

@@ -8,7 +8,7 @@ use super::contention::ContentionView;
 use super::group::GroupView;
 use super::handicaps::Handicap;
 use super::stages::Stages;
-use crate::node::cluster::{DiskId, SettledReport, WitnessRecord};
+use crate::node::cluster::{DiskHistory, DiskId, SettledReport, WitnessRecord};
 use crate::replicate::Stall;
 use crate::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 
@@ -51,6 +51,8 @@ pub struct View {
     pub without_data_unavailable: usize,
     /// It belongs in [`Node::restore_witness_record`](crate::node::Node::restore_witness_record) at the next start.
     pub witness_record: WitnessRecord,
+    /// See [`Node::disk_history`](crate::node::Node::disk_history).
+    pub disk_history: DiskHistory,
     /// The lowest cluster version that a partition here has applied, except strong ones. `None` without partitions.
     pub lowest_version: Option<u16>,
     /// How many of its `partitions` this node leads.

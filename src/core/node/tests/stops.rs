@@ -190,8 +190,7 @@ fn a_replica_with_an_old_copy_of_its_disk_has_no_vote() {
     cluster.stop(C);
     cluster.start_on(C, disk, backup);
     cluster.advance(SECOND);
-    let is_diverged = |report: &Report| matches!(report, Report::Diverged(..));
-    assert_eq!(cluster.count(is_diverged), 1);
+    assert_eq!(cluster.count(|it| *it == Report::OldCopy(A)), 1);
     let (disk, store) = cluster.stop(A);
     cluster.cuts.clear();
     cluster.advance(5 * SECOND);

@@ -35,6 +35,7 @@ impl Lane {
     pub(crate) fn of(message: &Message) -> Self {
         match message {
             Message::Hello { .. }
+            | Message::Greeting(..)
             | Message::IsMember { .. }
             | Message::Removed(_)
             | Message::Leading(_)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_consensus::{LogIndex, LogSegment, Payload, Persist, Saved};
-use sterna_core::node::{Applier, DiskId, DiskReading, Layout, Node, StoreOp};
+use sterna_core::node::{Applier, DiskHistory, DiskId, DiskReading, Layout, Node, StoreOp};
 use sterna_core::state::{Records, State};
 use sterna_core::{
     ArchiveOp, ColumnFamily, Duration, Memory, NodeId, Order, PartitionId, Read, RegionId,
@@ -22,6 +22,9 @@ type Change = (ColumnFamily, Vec<u8>, Option<Bytes>);
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) id: DiskId,
+    /// Counts the syncs of the Raft logs, and the starts.
+    pub(crate) log_end: u64,
+    pub(crate) history: DiskHistory,
     written: Memory,
     synced: Memory,
     /// Unsynced batches of values, in order. Each reaches the disk as a whole or not at all.
@@ -36,11 +39,22 @@ impl Disk {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         Self {
             id: DiskId(rng.u32(1..)),
+            log_end: 0,
+            history: DiskHistory::default(),
             written: Memory::default(),
             synced: Memory::default(),
             unsynced: VecDeque::new(),
             unsynced_logs: VecDeque::new(),
         }
+    }
+
+    /// Does what a server does when it has opened its store. The number of the run also serves as a new id.
+    pub(crate) fn begin_run(&mut self, run: u64) {
+        if self.history.is_refuted(self.id) {
+            self.id = DiskId(Rng::with_seed(run).u32(1..));
+        }
+        self.history.begin_run(self.id, run, self.log_end);
+        self.log_end += 1;
     }
 
     pub(crate) fn begin_batch(&mut self) {
@@ -79,6 +93,7 @@ impl Disk {
 
     /// Syncs all Raft logs.
     pub(crate) fn sync_logs(&mut self) {
+        self.log_end += u64::from(!self.unsynced_logs.is_empty());
         for (partition, write) in self.unsynced_logs.drain(..) {
             self.synced.write_log(partition, write);
         }

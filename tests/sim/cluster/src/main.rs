@@ -15,6 +15,7 @@ mod links;
 mod machine;
 mod mutants;
 mod new_keyspaces;
+mod old_copies;
 mod recorded;
 mod regions;
 mod seed;
@@ -41,9 +42,10 @@ use wan::Scenario;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const ALL_MUTANTS: [Mutants; 7] = [
+const ALL_MUTANTS: [Mutants; 8] = [
     mutants::MUTANTS,
     mutants::OF_NEW_KEYSPACES,
+    old_copies::MUTANTS,
     confined::MUTANTS,
     founding::MUTANTS,
     healing::MUTANTS,
@@ -104,6 +106,9 @@ struct Arguments {
     /// Check how keyspaces begin instead: they are created and moved while nodes are down, cut off or wiped.
     #[arg(long, conflicts_with_all = ["on_wan", "founding", "cluster_version", "record"])]
     new_keyspaces: bool,
+    /// Check old copies of disks instead: single nodes and whole regions start on them, while others are down or cut off.
+    #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "confined", "cluster_version", "record"])]
+    old_copies: bool,
     /// Check a confined keyspace instead: no message carries its names or values to a node outside, while links are cut, nodes crash and
     /// its regions change.
     #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "cluster_version", "record"])]
@@ -154,6 +159,7 @@ fn main() -> ExitCode {
         short_logs,
         colocation,
         new_keyspaces,
+        old_copies,
         confined,
         wan,
         wan_scenarios,
@@ -213,6 +219,10 @@ fn main() -> ExitCode {
             remove(&mutants::OF_NEW_KEYSPACES, &|seed| {
                 new_keyspaces::run_seed(seed, trace).map(drop)
             })
+        } else if old_copies {
+            remove(&old_copies::MUTANTS, &|seed| {
+                old_copies::run_seed(seed, trace).map(drop)
+            })
         } else if confined {
             remove(&confined::MUTANTS, &|seed| {
                 confined::run_seed(seed, trace, &mut founding::Counts::new())
@@ -255,6 +265,8 @@ fn main() -> ExitCode {
         let drawn = draw(seed);
         let result = if new_keyspaces {
             new_keyspaces::run_seed(seed, trace)
+        } else if old_copies {
+            old_copies::run_seed(seed, trace)
         } else {
             simulation::run_seed(drawn, trace, &mut recorded)
         };

@@ -101,6 +101,8 @@ pub(crate) struct Simulation {
     pub(crate) strong: Option<Strong>,
     /// Digests by group, partition and log index. They must be equal on all replicas.
     pub(crate) states: BTreeMap<(RegionId, PartitionId, u64), u128>,
+    /// The nodes that have been given an old copy of their disk.
+    pub(crate) old_copies: BTreeSet<NodeId>,
     pub(crate) is_traced: bool,
     /// With `--confined`.
     pub(crate) leak_check: Option<LeakCheck>,
@@ -285,6 +287,7 @@ impl Simulation {
             has_expiry: false,
             strong: None,
             states: BTreeMap::new(),
+            old_copies: BTreeSet::new(),
             is_traced: false,
             leak_check: None,
             recorded: None,
@@ -655,6 +658,13 @@ impl Simulation {
                     id.0, from.0
                 ));
             }
+            Report::OldCopy(_) if self.old_copies.contains(&id) => "refuted copies",
+            Report::OldCopy(by) => {
+                return Err(format!(
+                    "{} takes the disk of {} for an old copy",
+                    by.0, id.0
+                ));
+            }
             Report::Undecodable(.., error) => return Err(format!("a batch is refused: {error}")),
             Report::Colocation(_) => "reports of colocation",
             Report::Shedding(_) => "reports of shedding",
@@ -918,10 +928,15 @@ impl Simulation {
                 self.stop_nodes_on_temporary_disks(region)?;
             }
         }
-        let config = self.node_config(id)?;
+        let mut config = self.node_config(id)?;
         let machine = self.machine(id)?;
+        machine.disk.begin_run(config.process.0);
+        config.disk = machine.disk.id;
+
         let opened = Node::open(present, config, &machine.disk);
-        let (node, mut applier) = opened.map_err(|error| error.to_string())?;
+        let (mut node, mut applier) = opened.map_err(|error| error.to_string())?;
+        node.restore_disk_history(machine.disk.history.clone());
+        node.step(present, Input::LogEnd(machine.disk.log_end));
         let region = machine.region;
         applier.limit_heads(self.rng.choice([0, 100, 300, HEAD_BYTES_MAX]).unwrap_or(0));
         applier.limit_rebuilds(1);
@@ -1184,6 +1199,11 @@ impl Simulation {
         let at = Time(now).after(TICK).0 + self.rng.u64(0..MILLISECOND);
         self.schedule(at, id, Event::Tick);
         self.input(id, Input::DiskReading(reading))?;
+        if self.store_disk_history(id)? {
+            self.crash(id)?;
+            self.start_after(id, 100 * MILLISECOND);
+            return Ok(());
+        }
         if self.colocates && self.rng.u8(..10) == 0 {
             let percent = if self.rng.u8(..12) == 0 { 100 } else { 0 };
             self.input(id, Input::Utilisation(percent))?;
@@ -1196,6 +1216,21 @@ impl Simulation {
         self.recover_transactions(id)?;
         self.drive_growth(id)?;
         self.follow_claims(id)
+    }
+
+    /// Tells a node the end of its log, and stores its history once a second. Returns whether it must start again.
+    fn store_disk_history(&mut self, id: NodeId) -> SimResult<bool> {
+        let (present, is_due) = (self.present(id), self.now % SECOND < 100 * MILLISECOND);
+        let Machine { disk, process, .. } = self.machine(id)?;
+        let Some(Process { node, .. }) = process else {
+            return Ok(false);
+        };
+
+        node.step(present, Input::LogEnd(disk.log_end));
+        if is_due {
+            disk.history.clone_from(node.disk_history());
+        }
+        Ok(disk.history.needs_new_id())
     }
 
     /// Waits until all requests are answered and all replicas of all regions are equal.

@@ -138,6 +138,8 @@ impl Replica {
         });
         self.start_raft(saved, step);
         self.readiness.begin_anew();
+        // A new group begins an incarnation anyway.
+        self.is_numbering_in_doubt = false;
         self.positions = MemberPositions::default();
     }
 

@@ -124,11 +124,10 @@ impl Replica {
         _ = result;
     }
 
-    /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced or removed. Otherwise empty.
-    fn remaining_voters(&self, now: Time, context: &Context) -> Vec<ReplicaId> {
-        let Some(raft) = &self.raft else {
-            return Vec::new();
-        };
+    /// The surviving voters, if the group has lost its quorum for good because too many disks were replaced or removed. There may be
+    /// none, if this replica has a log although its disk has a new id.
+    fn remaining_voters(&self, now: Time, context: &Context) -> Option<Vec<ReplicaId>> {
+        let raft = self.raft.as_ref()?;
         let voters = &raft.membership().voters;
         let current = |id: &ReplicaId| context.replica_on(node_of(*id));
         let is_alive = |id: &&ReplicaId| current(id) == Some(**id);
@@ -151,11 +150,38 @@ impl Replica {
             && now.since(self.leaderless_since) >= QUORUM_LOST_AFTER
             && are_all_known
             && alive.len() * 2 <= voters.len();
-        if has_lost_quorum { alive } else { Vec::new() }
+        let has_log = !alive.is_empty() || !voters.is_empty() && layout.is_own(self.partition);
+        (has_lost_quorum && has_log).then_some(alive)
     }
 
     pub(crate) fn has_lost_quorum(&self, now: Time, context: &Context) -> bool {
-        !self.remaining_voters(now, context).is_empty()
+        self.remaining_voters(now, context).is_some()
+    }
+
+    /// Whether all voters of a regional group run on old copies of their disks, and it was another region that knew this one's better.
+    ///
+    /// The whole region was restored then. It would have gone on by itself, with a new incarnation, if its disks had not had to give up
+    /// their votes in a strong keyspace. So its groups recover without an operator.
+    fn is_region_restored(&self, now: Time, context: &Context) -> bool {
+        let layout = &context.config.layout;
+        let (Some(raft), Some(refutation)) = (&self.raft, context.history.refutation) else {
+            return false;
+        };
+        if !refutation.is_from_afar || layout.is_strong(self.partition.keyspace) {
+            return false;
+        }
+
+        let is_old_copy = |voter: &ReplicaId| match node_of(*voter) {
+            node if node == layout.me => *voter == replica_id(node, refutation.disk),
+            node => {
+                let report = context.report_of(node);
+                let log_end = report.and_then(|it| it.log_ends.get(&self.partition));
+                log_end.is_some_and(|it| it.index > 0)
+            }
+        };
+        let remaining = self.remaining_voters(now, context);
+        remaining.is_some_and(|it| it.is_empty())
+            && raft.membership().voters.iter().all(is_old_copy)
     }
 
     /// The end of the log, if this replica has long been without a leader. The log cannot change until it has one.
@@ -169,8 +195,8 @@ impl Replica {
     /// reported the end of their log. Below cluster version 8 they do not, and it is the first.
     fn best_survivor(&self, now: Time, context: &Context) -> Option<ReplicaId> {
         let layout = &context.config.layout;
-        let survivors = self.remaining_voters(now, context);
-        if !Feature::NodeReports.is_in(layout.cluster_version) || survivors.is_empty() {
+        let survivors = self.remaining_voters(now, context)?;
+        if !Feature::NodeReports.is_in(layout.cluster_version) {
             return survivors.first().copied();
         }
         // This replica's members may be outdated, and a node that it takes for lost may have a newer log on another disk.
@@ -194,7 +220,9 @@ impl Replica {
         let config = &step.context.config;
         let me = replica_id(config.layout.me, config.disk);
         let Some(raft) = &self.raft else { return };
-        if !config.recovers_without_quorum
+        let is_allowed = config.recovers_without_quorum
+            || self.is_region_restored(step.clocks.time, step.context);
+        if !is_allowed
             || self.lacks_state()
             || self.best_survivor(step.clocks.time, step.context) != Some(me)
         {

@@ -40,6 +40,7 @@ use evaluation::Evaluations;
 use eviction::Evictions;
 use reads::Read;
 use regions::change_times::ChangeTimes;
+use regions::numbering::Renumbering;
 use regions::waits::RegionWaits;
 use regions::watermarks::WatermarkExchange;
 use tracking::expiries::Expiries;
@@ -60,6 +61,7 @@ pub(crate) struct Leader {
     expiries: Option<Expiries>,
     /// `None` until the partition has an incarnation. Each change of the layout replaces it.
     replicator: Option<Replicator>,
+    renumbering: Renumbering,
     change_times: ChangeTimes,
     /// The last known leader in each other region.
     region_leaders: BTreeMap<RegionId, NodeId>,
@@ -86,6 +88,7 @@ pub(crate) struct Leading<'a> {
     pub(super) raft: &'a mut Raft,
     pub(super) applied: &'a Applied,
     pub(super) readiness: &'a mut Readiness,
+    pub(super) is_numbering_in_doubt: &'a mut bool,
     pub(super) proposed: &'a mut ProposedWrites,
     pub(super) rounds: &'a mut Rounds,
     pub(super) queries: &'a mut Queries,
@@ -175,6 +178,7 @@ impl Leading<'_> {
         if !step.services.settled.partitions.contains(&self.partition) && self.is_settled(step) {
             step.services.settled.partitions.insert(self.partition);
         }
+        self.confirm_numbering(step);
         self.raise_version(step.context);
         self.end_journal(step.context);
         self.leader.evaluations.end_waits(step);
@@ -217,7 +221,8 @@ impl Leading<'_> {
         }
 
         let before = self.raft.last();
-        let proposal = (!self.must_wait(command)).then(|| self.raft.propose(encode(command)));
+        let must_wait = self.awaits_numbering_for(command) || self.must_wait(command);
+        let proposal = (!must_wait).then(|| self.raft.propose(encode(command)));
         let Some(Ok(position)) = proposal else {
             if let Some(replicator) = &mut self.leader.replicator {
                 replicator.on_proposal_rejected();

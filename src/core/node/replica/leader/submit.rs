@@ -28,6 +28,9 @@ impl Leading<'_> {
             return Some(pending);
         }
         self.start_replicating(step);
+        if pending.is_write() && self.leader.replicator.is_some() && self.awaits_numbering() {
+            return Some(pending);
+        }
         let Some(replicator) = &self.leader.replicator else {
             if self.copies_stranded(&pending.request, step.context) {
                 return self.execute(pending, step);

@@ -71,6 +71,16 @@ impl Leading<'_> {
         if !has_chores && evaluations.queue.is_empty() {
             return;
         }
+        if *self.is_numbering_in_doubt {
+            // Each new leader sweeps once. That alone is no reason for an incarnation.
+            let has_expired = local
+                .earliest_expiry
+                .is_some_and(|it| it <= step.clocks.wall);
+            if has_expired || !evaluations.queue.is_empty() {
+                self.leader.renumbering.want();
+            }
+            return;
+        }
 
         let tuning = GroupTuning::of(layout, self.partition);
         let running = &self.rounds.running;

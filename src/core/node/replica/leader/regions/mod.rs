@@ -2,6 +2,7 @@
 //! effects. The submodules measure the delays, and hold the requests that must wait for other regions.
 
 pub(super) mod change_times;
+pub(super) mod numbering;
 mod reveals;
 pub(super) mod sessions;
 mod streams;
@@ -83,6 +84,7 @@ impl Leading<'_> {
         self.leader.replicator = Some(replicator);
         self.leader.change_times = ChangeTimes::default();
         self.leader.region_leaders.clear();
+        self.confirm_numbering(step);
         self.update_readiness(step);
     }
 
@@ -154,6 +156,7 @@ impl Leading<'_> {
 
     /// Sends what other regions need. Call it when time has passed or the state has changed.
     pub(crate) fn replicate(&mut self, step: &mut StepContext<'_>) {
+        self.confirm_numbering(step);
         self.update_readiness(step);
         let Some(replicator) = &mut self.leader.replicator else {
             return;
