@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::mem;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -99,14 +98,10 @@ impl WatchArgs {
             feed = feed.with_expiry_of_keys(&status);
         }
         let prefix = format!("&prefix={}", segment(self.prefix.as_bytes()));
-        let mut is_idle = false;
+
+        // At `eventual`, a node that is cut off from its region would look idle. At `all_regions`, any cut would stop the watch.
+        feed.catch_up(Consistency::Regional);
         loop {
-            // A node that is cut off from its region looks idle, too. A quorum read tells the two apart.
-            feed.catch_up(if mem::take(&mut is_idle) {
-                Consistency::Regional
-            } else {
-                Consistency::Eventual
-            });
             // The first answer to `now` is only a position. It is saved before anything is missed.
             let wait = if feed.position == NOW { "" } else { WAIT };
             feed.parameters = format!("{prefix}{wait}");
@@ -129,7 +124,6 @@ impl WatchArgs {
             };
             confinement.repeat(&feed).await?;
 
-            is_idle = page.items.is_empty() && page.is_current;
             out.write_all(page.text().as_bytes())?;
             out.flush()?;
             if let Some(path) = &self.position_file {

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Metadata};
 use sterna_command::listing::ListingArgs;
@@ -11,7 +11,7 @@ use sterna_command::options::{NodeArgs, parse_name};
 use sterna_command::{CommandError, Exit, Result, table};
 use sterna_transfer::tables::has_tables;
 use sterna_wire::json::Conflict;
-use sterna_wire::parse_timestamp;
+use sterna_wire::{json_tree, parse_timestamp};
 
 /// Conflicts per request.
 const PAGE_CONFLICTS: usize = 1000;
@@ -99,7 +99,7 @@ impl ConflictsArgs {
         mut action: impl FnMut(Conflict) -> Result<()>,
     ) -> Result<()> {
         let path = keyspace_path("conflicts", &self.keyspace);
-        let mut listing = self.listing.listing(client).await;
+        let listing = self.listing.listing_of(client, &self.keyspace).await?;
         let mut cursor = None;
         loop {
             let page = listing
@@ -115,7 +115,7 @@ impl ConflictsArgs {
 
     async fn put_item(&self, client: &Client, key: &[u8], item: &[u8]) -> Result<()> {
         let key = String::from_utf8_lossy(key);
-        let item: Value = serde_json::from_slice(item).unwrap_or_default();
+        let item = json_tree::parse(item).map_err(std::io::Error::from)?;
         let request = json!({"TableName": key.split('/').next(), "Item": item});
         client
             .call_dynamodb(&self.keyspace, "PutItem", &request)

@@ -1,15 +1,14 @@
 //! `sterna ls`: lists the keys of a keyspace.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use serde_json::value::RawValue;
 use sterna_client::internal::{keyspace_path, segment};
 use sterna_command::listing::ListingArgs;
 use sterna_command::options::{NodeArgs, parse_name};
 use sterna_command::{CommandError, Exit, Result, terminal};
 use sterna_wire::json::Item;
+use sterna_wire::{RawJson, json_tree};
 
 /// Keys per request.
 const PAGE_KEYS: usize = 1000;
@@ -75,8 +74,10 @@ enum Kind {
 
 impl LsArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
-        let mut listing = self.listing.listing(&self.node.regional_client()?).await;
         let path = self.path()?;
+        let client = self.node.regional_client()?;
+        let listing = self.listing.listing_of(&client, &self.keyspace).await?;
+
         let mut cursor = self.cursor.clone();
         let mut left = self.limit.unwrap_or(usize::MAX);
         while left > 0 {
@@ -129,11 +130,15 @@ impl LsArgs {
     fn print(&self, out: &mut dyn Write, item: &Item) -> Result<()> {
         if self.json {
             // Sorts the fields. `json!` would, too, but it holds numbers of at most 64 bits.
-            let text = serde_json::to_string(item).map_err(io::Error::from)?;
-            let fields: BTreeMap<&str, &RawValue> =
-                serde_json::from_str(&text).map_err(io::Error::from)?;
-            let line = serde_json::to_string(&fields).map_err(io::Error::from)?;
-            writeln!(out, "{line}")?;
+            let text = json_tree::encode(item);
+            let object = RawJson::parse(&text).map_err(io::Error::from)?;
+
+            let members = object.members();
+            let fields = members.map(|(name, value)| format!("{}:{}", name.get(), value.get()));
+            let mut fields = Vec::from_iter(fields);
+            fields.sort();
+
+            writeln!(out, "{{{}}}", fields.join(","))?;
             return Ok(());
         }
         out.write_all(&item.key.0)?;

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, Data, Feature, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation,
-    RecordKey, Session,
+    Data, Feature, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation, RecordKey, Session,
 };
 use tokio::time::Instant;
 
@@ -113,7 +112,6 @@ impl<N: NodeHandle> Api<N> {
             }
             let page_request = RequestContext {
                 timeout: time_left,
-                consistency: Some(request.consistency.unwrap_or(Consistency::Eventual)),
                 ..request.clone()
             };
             let index = cursor.index;

@@ -107,6 +107,11 @@ impl<'a> RequestContext<'a> {
         }
     }
 
+    /// The consistency level that the client has chosen, or else that of the keyspace.
+    pub(super) fn level(&self) -> Consistency {
+        self.consistency.unwrap_or(self.keyspace.consistency)
+    }
+
     /// A copy with the consistency level `regional`.
     pub(super) fn regional(&self) -> Self {
         Self {

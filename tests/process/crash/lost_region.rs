@@ -101,8 +101,13 @@ async fn one_rescued_node_of_three_exports_what_it_has() {
     cluster.start("us-1");
     cluster.retry("us-1", "ls --consistency eventual").await;
     for command in ["export -", "export - --all", "ls"] {
-        let report = cluster.expect(0, "us-1", command);
-        assert_has(&report, &["saved", "us-1 cannot reach us-2, us-3"]);
+        let report = cluster.succeed("us-1", &format!("{command} --consistency eventual"));
+        assert_has(&report, &["saved"]);
     }
-    cluster.expect(2, "us-1", "ls --consistency regional --timeout 100ms");
+
+    // The node may lack writes that the others had, so only the user can say that this will do.
+    for command in ["export - --patience 1ms", "ls"] {
+        let refused = cluster.expect(2, "us-1", &format!("{command} --timeout 100ms"));
+        assert_has(&refused, &["[unavailable]"]);
+    }
 }

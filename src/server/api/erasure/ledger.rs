@@ -40,7 +40,7 @@ impl<N: NodeHandle> Api<N> {
             salt,
         };
 
-        let json = serde_json::to_vec(&erasure).unwrap_or_default();
+        let json = sterna_wire::json_tree::encode(&erasure);
         let op = WriteOp::ChangeMap {
             put: vec![(erasure.id.clone().into(), json.into())],
             add: vec![(keyspace.name.clone().into(), 1)],
@@ -143,8 +143,9 @@ impl<N: NodeHandle> Api<N> {
             bytes_max,
         };
 
-        let Some(Data::Fields(page)) = self.read_metadata(None, MetadataKey::Erasures, what).await
-        else {
+        // A replica that is behind would leave out erasures, and a restore would then bring back the erased data.
+        let read = self.read_metadata(Some(self.own_region), MetadataKey::Erasures, what);
+        let Some(Data::Fields(page)) = read.await else {
             let message = "this region cannot read the list of erasures now: try again";
             return Err(Error::new(ErrorKind::Unavailable, message));
         };

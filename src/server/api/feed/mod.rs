@@ -408,7 +408,7 @@ impl<N: NodeHandle> Api<N> {
         } else {
             request.timeout
         };
-        let mut consistency = request.consistency.unwrap_or(Consistency::Eventual);
+        let mut consistency = request.level();
         loop {
             let request = RequestContext {
                 consistency: Some(consistency),
@@ -461,7 +461,11 @@ fn next_scan_records(last: &FeedPage) -> usize {
 
 /// Whether each query at the request's consistency level takes a round trip between regions.
 fn is_confirmed_afar(request: &RequestContext<'_>) -> bool {
-    request.keyspace.is_strong && request.consistency > Some(Consistency::Eventual)
+    match request.level() {
+        Consistency::Eventual => false,
+        Consistency::Regional | Consistency::Strong => request.keyspace.is_strong,
+        Consistency::AllRegions => true,
+    }
 }
 
 /// The same request for the nearest replica, whatever its state.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use sterna_core::{Consistency, FeedCursor, FeedPosition, VersionVector};
+use sterna_core::{FeedCursor, FeedPosition, VersionVector};
 
 use crate::api::{Api, Error, NodeHandle, RequestContext};
 use crate::node::Permit;
@@ -51,9 +51,7 @@ impl<N: NodeHandle> Api<N> {
         count: usize,
         request: &RequestContext<'_>,
     ) -> (usize, Option<Permit>) {
-        let is_remote =
-            is_confirmed_afar(request) || request.consistency == Some(Consistency::AllRegions);
-        let mut width = count.min(if is_remote {
+        let mut width = count.min(if is_confirmed_afar(request) {
             REMOTE_POLLS_MAX
         } else {
             LOCAL_POLLS_MAX

@@ -55,7 +55,7 @@ impl<N: NodeHandle> Api<N> {
         }
 
         let linearizable = RequestContext {
-            consistency: request.consistency.max(Some(Consistency::Regional)),
+            consistency: Some(request.level().max(Consistency::Regional)),
             ..request.clone()
         };
         let leaders = nearby(request).regional();

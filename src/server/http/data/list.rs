@@ -4,14 +4,12 @@ use axum::http::Uri;
 use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
-use sterna_core::{Consistency, ListItem, Listed, Timestamp};
+use sterna_core::{ListItem, Listed, Timestamp};
 use sterna_placement::Topology;
 use sterna_wire::json::Item;
 use sterna_wire::{Blob, Utc};
 
-use crate::api::{
-    Api, Cursor, ErrorKind, Listing, ListingQuery, NodeHandle, RequestContext, region_name,
-};
+use crate::api::{Api, Cursor, Listing, ListingQuery, NodeHandle, RequestContext, region_name};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{EtagHex, Problem};
 use crate::http::request::path::{PAGE_LIMIT, bad_query, parse_database, parse_limit, query_bytes};
@@ -74,11 +72,6 @@ impl ListParameters {
         listed: Listed,
         request: &RequestContext<'_>,
     ) -> Result<Self, Problem> {
-        if request.consistency == Some(Consistency::AllRegions) {
-            let message =
-                "a listing reads one region: use `regional` or `eventual` as Sterna-Consistency";
-            return Err(Problem::new(ErrorKind::BadLevel, message));
-        }
         let mut query = ListingQuery {
             listed,
             limit: PAGE_LIMIT,

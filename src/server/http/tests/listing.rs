@@ -128,8 +128,8 @@ async fn invalid_listing_queries_are_refused() {
         let answer = server.get(&format!("/v1/kv/default?{query}")).await;
         assert_eq!(answer.refusal(), format!("400 {code}"), "{query}");
     }
-    let all = [("sterna-consistency", "all_regions")];
-    let answer = server.get_with("/v1/kv/default", &all).await;
+    let strong = [("sterna-consistency", "strong")];
+    let answer = server.get_with("/v1/kv/default", &strong).await;
     assert_eq!(answer.code(), "bad_level");
 }
 
