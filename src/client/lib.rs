@@ -49,7 +49,7 @@ pub use redis::RedisConnection;
 pub mod internal {
     pub use crate::http::{
         Access, Failure, ItemResult, JsonReply, Page, ReadResult, Sibling, key_path, keyspace_path,
-        segment,
+        parse_endpoint, segment,
     };
     pub use crate::redis::connection as redis;
 }

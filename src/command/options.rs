@@ -50,7 +50,7 @@ impl NodeArgs {
 
     fn client_within(&self, scope: Scope) -> Result<Client, Error> {
         let list = std::env::var(LIST_VARIABLE).unwrap_or_default();
-        let (first, others) = self.endpoint.candidates(&list, scope);
+        let (first, others) = self.endpoint.candidates(&list, scope)?;
 
         let client = Client::reloading(first, &self.credentials, warn_of_bad_files)?;
         let client = client.with_fallbacks(&others, note_fallback)?;

@@ -65,7 +65,7 @@ pub struct Client {
 
 /// Parses `http://host:port`, `https://host:port` or `host:port`, with or without a final slash. Returns the scheme, and
 /// `host:port`.
-fn parse_endpoint(endpoint: &str) -> Result<(&'static str, String), Error> {
+pub fn parse_endpoint(endpoint: &str) -> Result<(&'static str, String), Error> {
     let refuse = || Error::Endpoint(without_secrets(endpoint));
     let (scheme, rest) = match endpoint.split_once("://") {
         Some(("https", rest)) => ("https", rest),
@@ -241,11 +241,32 @@ impl Client {
     /// Adds to a counter, which starts at 0. Returns its new value, without the additions of other regions that have not arrived yet.
     ///
     /// # Errors
-    /// After [`Outcome::Unknown`], a retry may count twice, unless all attempts have the same `idempotency-key` header.
+    /// After [`Outcome::Unknown`], a retry may count twice, unless all attempts have the same `idempotency-key` header. A token that may
+    /// not read gets the code `forbidden`, and nothing is added: use [`Client::add_without_reading`].
     pub async fn add(&self, keyspace: &str, key: &[u8], delta: i64) -> Result<i128, Error> {
         let path = key_path("counter", keyspace, key);
-        let reply: JsonReply<Counter> = self.post_json(&path, &json!({ "add": delta })).await?;
+        let demand = Some(header::RETURN_REPRESENTATION);
+        let client = self.clone().with_header(header::PREFER, demand)?;
+
+        let reply: JsonReply<Counter> = client.post_json(&path, &json!({ "add": delta })).await?;
         Ok(reply.body.value)
+    }
+
+    /// Adds to a counter like [`Client::add`], but returns no value, and so needs no permission to read.
+    ///
+    /// # Errors
+    /// After [`Outcome::Unknown`], a retry may count twice, unless all attempts have the same `idempotency-key` header.
+    pub async fn add_without_reading(
+        &self,
+        keyspace: &str,
+        key: &[u8],
+        delta: i64,
+    ) -> Result<Metadata, Error> {
+        let path = key_path("counter", keyspace, key);
+        let body = json!({ "add": delta });
+
+        let reply: JsonReply<Option<Counter>> = self.post_json(&path, &body).await?;
+        Ok(reply.metadata)
     }
 
     /// Writes a value. On success, a majority of the replicas has it on disk: those of the node's region, unless the keyspace is strong.

@@ -37,6 +37,18 @@ async fn another_node_stands_in_unless_the_user_has_named_one() {
         &[r#""level":"INFO","target":"sterna","message":"note: cannot reach"#],
     );
 
+    // The same node, written in other ways.
+    let first = cluster.endpoint("us-1");
+    for spelling in [format!("http://{first}/"), first] {
+        let mut command = as_administrator(&cluster, "get k");
+        let printed = expect_exit(0, command.env("STERNA_ENDPOINT", spelling));
+        assert_has(&printed, &["from STERNA_ENDPOINTS"]);
+    }
+
+    let mut mistyped = cluster.command("us-2", "get k");
+    let refused = expect_exit(2, mistyped.env("STERNA_ENDPOINTS", "us=htp://typo:7101"));
+    assert_has(&refused, &["htp://typo:7101"]);
+
     // These are about the first node itself.
     assert_has(&run(1, "status"), &["seen from us-2"]);
     assert_has(&run(2, "scrub"), &["nothing listens"]);
