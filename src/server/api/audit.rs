@@ -1,5 +1,6 @@
 //! The audit log: who has done what, as one JSON object in each line.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -12,10 +13,13 @@ use crate::metrics::AuditHealth;
 
 use super::secrets::hide_tokens;
 
-/// Above this size the log is rotated: `FILE` becomes `FILE.1`, `FILE.1` becomes `FILE.2`, and so on.
+/// Above this size the log is rotated: `FILE` becomes `FILE.part-000001`, the next time `FILE.part-000002`, and so on.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How many rotated files are kept.
-const OLD_FILES_MAX: u32 = 4;
+const OLD_FILES_MAX: usize = 4;
+/// It follows the name of the log in those of rotated files, and precedes their number. logrotate makes names such as `FILE.1` and
+/// `FILE-20270108`, and overwrites and deletes those, so ours must differ from both.
+const PART: &str = ".part-";
 
 /// An open audit log. Its clones write to the same file.
 #[derive(Clone, Debug)]
@@ -153,15 +157,35 @@ impl Writer {
         Ok(())
     }
 
+    /// Gives the log a name that no file has, and deletes the oldest files that earlier rotations have made.
     fn rotate(&self) -> io::Result<()> {
-        let old = |number: u32| self.path.with_added_extension(number.to_string());
+        let parts = self.rotated_files()?;
+        let last = parts.last_key_value().map_or(0, |(number, _)| *number);
 
-        // Only the files before the first gap move. So a rotation that fails at its last step does not push one more out at each attempt.
-        let gap = (1..OLD_FILES_MAX).find(|number| !old(*number).exists());
-        for number in (1..gap.unwrap_or(OLD_FILES_MAX)).rev() {
-            fs::rename(old(number), old(number + 1))?;
+        for old in parts.values().rev().skip(OLD_FILES_MAX - 1) {
+            fs::remove_file(old)?;
         }
-        fs::rename(&self.path, old(1))
+
+        let mut next = self.path.clone().into_os_string();
+        next.push(format!("{PART}{:06}", u64::from(last) + 1));
+        fs::rename(&self.path, next)
+    }
+
+    /// The files that [`Self::rotate`] has made, by their numbers.
+    fn rotated_files(&self) -> io::Result<BTreeMap<u32, PathBuf>> {
+        let name = self.path.file_name().unwrap_or_default();
+        let prefix = format!("{}{PART}", name.display());
+
+        let mut parts = BTreeMap::new();
+        for entry in fs::read_dir(self.path.with_file_name("."))? {
+            let entry = entry?;
+            let name = entry.file_name().display().to_string();
+
+            if let Some(Ok(number)) = name.strip_prefix(&prefix).map(str::parse) {
+                parts.insert(number, entry.path());
+            }
+        }
+        Ok(parts)
     }
 }
 
@@ -285,7 +309,7 @@ mod tests {
     #[test]
     fn a_large_file_is_rotated_and_four_are_kept() {
         let (dir, path, log) = open();
-        let old = |number: u32| dir.path().join(format!("audit.log.{number}"));
+        let old = |number: u32| dir.path().join(format!("audit.log.part-{number:06}"));
         set_len(&path, FILE_BYTES_MAX);
         log.reopen();
         assert!(!old(1).exists());
@@ -295,8 +319,8 @@ mod tests {
             add(&log, "a");
             assert_eq!(names(&path), ["a"]);
         }
-        let rounds = [1, 2, 3, 4].map(|it| old(it).metadata().unwrap().len() - FILE_BYTES_MAX);
-        assert_eq!(rounds, [6, 5, 4, 3]);
-        assert!(!old(5).exists());
+        let rounds = [3, 4, 5, 6].map(|it| old(it).metadata().unwrap().len() - FILE_BYTES_MAX);
+        assert_eq!(rounds, [3, 4, 5, 6]);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1 + OLD_FILES_MAX);
     }
 }

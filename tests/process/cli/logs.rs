@@ -1,6 +1,7 @@
 //! The audit log and the log of a node, as logrotate and collectors treat them.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read as _;
 use std::os::unix::fs::symlink;
 
 use rustix::process::Signal;
@@ -39,6 +40,60 @@ async fn a_node_outlasts_sighup_and_a_full_disk_under_its_audit_log() {
     assert!(cluster.metric(NODE, "sterna_audit_failing") < 1.0);
     assert!(cluster.metric(NODE, "sterna_audit_lost_lines_total") >= 3.0);
     assert_eq!(cluster.log(NODE).matches("ERROR").count(), 1);
+}
+
+/// The size above which a node rotates its audit log.
+const AUDIT_BYTES_MAX: u64 = 64 << 20;
+/// How many old files the logrotate of the test keeps.
+const LOGROTATE_KEEPS: u32 = 5;
+
+/// Does what logrotate does by default: it shifts the numbers of the old files, and the last one is overwritten.
+fn logrotate(cluster: &ProcessCluster) {
+    let old = |number: u32| cluster.path(&format!("audit.log.{number}"));
+
+    for number in (1..LOGROTATE_KEEPS).rev() {
+        if old(number).exists() {
+            fs::rename(old(number), old(number + 1)).unwrap();
+        }
+    }
+    fs::rename(cluster.path("audit.log"), old(1)).unwrap();
+}
+
+/// The first lines of the audit log and of all its old files. The rest of a file may be a hole.
+fn audit_lines(cluster: &ProcessCluster) -> String {
+    let mut text = String::new();
+    for entry in fs::read_dir(cluster.path("")).unwrap() {
+        let entry = entry.unwrap();
+        if entry.file_name().to_str().unwrap().starts_with("audit.log") {
+            let file = File::open(entry.path()).unwrap();
+            file.take(64 << 10).read_to_string(&mut text).unwrap();
+        }
+    }
+    text.replace('\0', "")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logrotate_and_the_rotation_of_a_node_leave_each_others_files_alone() {
+    let text = topology("rotated", &[("us", 1)]);
+    let cluster = ProcessCluster::launch_with(&text, "--audit-log audit.log --audit-all").await;
+
+    // Each of the two makes as many files as it keeps.
+    let mut keys = Vec::new();
+    for round in 0..9 {
+        let key = format!("round-{round}");
+        cluster.succeed(NODE, &format!("put {key} v"));
+        keys.push(key);
+
+        if round % 2 == 0 {
+            logrotate(&cluster);
+        } else {
+            let log = File::options().write(true).open(cluster.path("audit.log"));
+            log.unwrap().set_len(AUDIT_BYTES_MAX + 1).unwrap();
+        }
+    }
+
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    assert_has(&audit_lines(&cluster), &keys);
 }
 
 /// The level and the message of each line. All must be JSON.
