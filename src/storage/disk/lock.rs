@@ -13,6 +13,7 @@ use sterna_core::Duration;
 use super::disk_calls::{DiskCall, watched};
 use super::error::{Error, file_error};
 use super::file::{STORE, open_or_create};
+use super::permissions::make_private;
 use super::real_path::OPEN_FILES;
 
 /// The file that is locked. It is empty.
@@ -29,7 +30,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks a directory. Creates it if it does not exist.
+    /// Locks a directory, and takes the access to its data from other users. Creates it if it does not exist.
     ///
     /// # Errors
     /// Another process uses it, or the system refuses.
@@ -38,14 +39,24 @@ impl DataDir {
         fs::create_dir_all(path).map_err(failed)?;
         let lock = open_or_create(&path.join(NAME)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self {
-                path: path.to_owned(),
-                directory: Arc::new(File::open(path).map_err(failed)?),
-                _lock: Arc::new(lock),
-            }),
-            Err(TryLockError::WouldBlock) => Err(Error::InUse),
-            Err(TryLockError::Error(cause)) => Err(failed(cause)),
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(Error::InUse),
+            Err(TryLockError::Error(cause)) => return Err(failed(cause)),
         }
+
+        // The data must open even if its files belong to another user, or its file system has no modes.
+        if let Err(error) = make_private(path) {
+            tracing::warn!(
+                "other users may be able to read the data in {}: {error}. Run `chmod -R go=` on it as its owner",
+                path.display()
+            );
+        }
+
+        Ok(Self {
+            path: path.to_owned(),
+            directory: Arc::new(File::open(path).map_err(failed)?),
+            _lock: Arc::new(lock),
+        })
     }
 
     /// Makes [`Self::path`] independent of later mounts, if the system can do that. Otherwise the node would overwrite the files on a

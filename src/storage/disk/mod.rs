@@ -8,6 +8,7 @@ mod disk_calls;
 mod error;
 pub mod file;
 mod lock;
+mod permissions;
 mod real_path;
 pub(crate) mod release;
 pub(crate) mod tail;
