@@ -29,6 +29,7 @@ use std::io::{self, IsTerminal as _, Write};
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
+use rustix::fs::Mode;
 use sterna_command::{CommandError, Result, terminal};
 use sterna_storage::Cores;
 use tokio::runtime;
@@ -37,20 +38,25 @@ use tracing::Level;
 use command::Command;
 use json_log::{JsonLines, Line};
 use logging::LogFormat;
-use report::ReportStream;
+use report::{ClosedOutput, ReportStream};
 
 /// Runs the command that the arguments of the process name, and reports an error with a message and an exit code.
 pub fn main(version: &'static str) -> ExitCode {
     let matches = Command::definition(version).try_get_matches();
     let format = matches.as_ref().map(LogFormat::of).unwrap_or_default();
 
-    let result = match matches.and_then(|matches| Command::from_arg_matches(&matches)) {
-        Ok(command) => run(command, format, version),
-        Err(error) => print_usage(&error),
+    let (result, on_closed) = match matches.and_then(|it| Command::from_arg_matches(&it)) {
+        Ok(command) => {
+            let on_closed = ClosedOutput::of(&command);
+            (run(command, format, version), on_closed)
+        }
+        Err(error) => (print_usage(&error), ClosedOutput::Stop),
     };
     match result {
         Ok(code) => code,
-        Err(error) if error.is_closed_output() => ExitCode::SUCCESS,
+        Err(error) if error.is_closed_output() && on_closed == ClosedOutput::Stop => {
+            ExitCode::SUCCESS
+        }
         Err(error) => {
             let message = match format {
                 LogFormat::Text => format!("sterna: {}", messages::clean(&error.to_string())),
@@ -81,8 +87,23 @@ fn print_usage(error: &clap::Error) -> Result<ExitCode> {
     Ok(ExitCode::from(2))
 }
 
+/// Lets only the owner read the files that a command makes, because most of them have the data of clients.
+fn keep_files_private(command: &Command) {
+    // Other users must read these files: the user of a node reads its topology and its certificates, and everybody the manual pages.
+    // The commands give keys, and the directory of `init`, private modes themselves.
+    let installs_files = matches!(
+        command,
+        Command::Init(_) | Command::Cert(_) | Command::Manual { .. }
+    );
+
+    if !installs_files {
+        rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    }
+}
+
 fn run(mut command: Command, format: LogFormat, version: &'static str) -> Result<ExitCode> {
     logging::start(&command, format);
+    keep_files_private(&command);
 
     if let Command::Get(get) = &mut command {
         get.is_for_terminal = io::stdout().is_terminal();
@@ -102,18 +123,7 @@ fn run(mut command: Command, format: LogFormat, version: &'static str) -> Result
         // `dev` moves the cursor to redraw its table, and prints no data.
         out = Box::new(io::stdout());
     }
-    if matches!(
-        command,
-        Command::Import(_)
-            | Command::Backup(_)
-            | Command::Restore(_)
-            | Command::Verify(_)
-            | Command::Scrub(_)
-            | Command::Topology(_)
-            | Command::Upgrade(_)
-            | Command::Lab(_)
-    ) {
-        // A closed output would end these with code 0 before their work is done.
+    if ClosedOutput::of(&command) == ClosedOutput::GoOn {
         out = Box::new(ReportStream(out));
     }
     let mut notes = ReportStream(notes);

@@ -118,6 +118,32 @@ async fn output_that_cannot_be_written_is_an_error_and_a_reader_who_has_enough_i
     }
 }
 
+#[tokio::test]
+async fn a_closed_output_neither_ends_the_work_nor_hides_its_result() {
+    let cluster = dev("unread").await;
+    cluster.succeed("us-1", "put k v");
+    let run_unread = |code: i32, line: &str| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        expect_exit(code, cluster.command("us-1", line).stdout(writer));
+    };
+
+    // Scripts act on these answers.
+    run_unread(1, "node may-stop us-1");
+    run_unread(1, "set has s absent");
+
+    // The output is all that these are for.
+    run_unread(2, "token create --name lost --read");
+    run_unread(2, "export -");
+
+    // This prints a line for each node.
+    cluster.succeed("us-1", "cert init --certs more --cluster unread");
+    run_unread(0, "cert node --certs more --topology topology.toml");
+    for node in cluster.nodes() {
+        assert!(cluster.path(&format!("more/{node}.pem")).exists(), "{node}");
+    }
+}
+
 /// As behind a NAT, others reach the nodes at addresses that are not those where they listen.
 #[tokio::test]
 async fn nodes_may_listen_on_all_addresses_and_be_reached_at_one() {
