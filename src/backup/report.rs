@@ -1,4 +1,4 @@
-//! Tells the cluster of a backup, so that the console can show its age.
+//! Tells the cluster of a backup, so that the console can show its age, and tables whether they can be restored to any second.
 
 use std::time::Duration;
 
@@ -21,11 +21,20 @@ pub(super) async fn report(client: &Client, complete: Wall) {
     }
 
     let age_ms = clock::wall().0.saturating_sub(complete.0) / 1000;
-    let body = json!({ "age_ms": age_ms });
+    send(client, &json!({ "age_ms": age_ms })).await;
+}
 
+/// Reports that a follower has just saved a segment of these keyspaces. The segment is good even if this fails.
+pub(super) async fn report_following(client: &Client, keyspaces: &[String]) {
+    if !keyspaces.is_empty() {
+        send(client, &json!({ "age_ms": 0, "follows": keyspaces })).await;
+    }
+}
+
+async fn send(client: &Client, body: &Value) {
     // The route refuses the options for keys.
     let client = client.clone().with_consistency(None);
-    let sent = client.post_json::<Value>("/v1/cluster/backup", &body);
+    let sent = client.post_json::<Value>("/v1/cluster/backup", body);
 
     match timeout(TIMEOUT, sent).await {
         Ok(Ok(_)) => {}

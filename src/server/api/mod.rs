@@ -18,6 +18,7 @@ mod evaluate;
 #[cfg(test)]
 pub(crate) mod fake;
 mod feed;
+mod followers;
 mod growth;
 mod identity;
 mod inspect;

@@ -46,6 +46,8 @@ pub(crate) struct Api<N> {
     pub(crate) budget: Budget,
     /// Whether requests need a token or the certificate of an administrator.
     pub(crate) is_controlled: bool,
+    /// Whether the node is part of `sterna dev`. Tables may then declare encryption and recovery, so that the files for production work.
+    pub(crate) is_development: bool,
     pub(crate) audit: Option<Arc<AuditLog>>,
     pub(crate) rates: Arc<Rates>,
     pub(crate) token_uses: Arc<TokenUses>,
@@ -74,6 +76,7 @@ impl<N: NodeHandle> Api<N> {
             metrics: Arc::new(Metrics::new()?),
             budget: Budget::new(bytes_in_flight_max),
             is_controlled,
+            is_development: false,
             audit: audit.map(Arc::new),
             rates: Arc::default(),
             token_uses: Arc::default(),
@@ -119,8 +122,13 @@ impl<N: NodeHandle> Api<N> {
 
     pub(crate) fn keyspace(&self, name: &str) -> Result<&Keyspace, Error> {
         self.keyspaces.get(name).ok_or_else(|| {
-            let known: Vec<&str> = self.keyspaces.keys().map(String::as_str).collect();
-            let message = format!("no keyspace `{name}`: use one of {}", known.join(", "));
+            // A token whose keyspace was dropped gets here, and must not learn the names of others.
+            let message = if self.is_controlled {
+                format!("no keyspace `{name}`: `sterna status` lists those that you may use")
+            } else {
+                let known: Vec<&str> = self.keyspaces.keys().map(String::as_str).collect();
+                format!("no keyspace `{name}`: use one of {}", known.join(", "))
+            };
             self.unless_behind(Error::new(ErrorKind::NoKeyspace, message))
         })
     }

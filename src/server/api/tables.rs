@@ -226,6 +226,17 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         }
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.api.is_development || self.api.topology.encrypted_volumes == Some(true)
+    }
+
+    fn is_followed(&self) -> BoxFuture<'_, Result<bool, sterna_tables::Error>> {
+        Box::pin(async {
+            let keyspace = self.request.keyspace;
+            Ok(self.api.is_development || self.api.is_followed(keyspace).await?)
+        })
+    }
+
     fn deciding_region(&self) -> Option<RegionId> {
         let home = self.api.node.revision().home();
         let stays = !self.request.keyspace.closing.contains(&home);

@@ -102,7 +102,10 @@ impl Options {
         let security = self.security.as_mut();
         let is_controlled = security.as_ref().is_some_and(|all| all.is_controlled);
         let audit = security.and_then(|all| all.audit.take());
-        Api::new(node, self.limits.bytes_in_flight_max, is_controlled, audit)
+
+        let mut api = Api::new(node, self.limits.bytes_in_flight_max, is_controlled, audit)?;
+        api.is_development = self.playground.is_some();
+        Ok(api)
     }
 }
 

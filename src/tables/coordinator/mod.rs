@@ -50,6 +50,16 @@ pub trait Partitions: Sync {
         Placement::default()
     }
 
+    /// Whether the data of the keyspace is on encrypted volumes.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
+    /// Whether a backup follower saves the keyspace, so that it can be restored to any second.
+    fn is_followed(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// The region that decides about definitions. In a strong keyspace, that is the own one.
     fn deciding_region(&self) -> Option<RegionId>;
 

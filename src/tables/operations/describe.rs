@@ -11,6 +11,7 @@ use crate::parameters::Json;
 use crate::{Index, IndexKeySchema, Status};
 
 use super::context::Context;
+use super::encryption;
 use super::replicas::Regions;
 use super::settings;
 use super::streams::names;
@@ -28,6 +29,10 @@ pub(super) fn table_description(status: &Status, context: &Context<'_>) -> Json 
         None => "UPDATING",
     };
     let mut members = settings::describe_table(table, &created);
+    members.extend(encryption::describe(
+        table,
+        context.coordinator.partitions(),
+    ));
     members.extend([
         ("TableName", json!(name)),
         ("TableArn", json!(arn)),

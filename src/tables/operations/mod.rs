@@ -6,6 +6,7 @@ mod capacity;
 mod context;
 mod declaration;
 mod describe;
+mod encryption;
 mod get;
 mod input;
 mod limits;

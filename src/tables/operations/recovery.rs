@@ -1,8 +1,8 @@
-//! The setting for point-in-time recovery. It is kept and shown, but only `sterna backup` makes backups.
+//! The setting for point-in-time recovery. Only `sterna backup --follow` makes that possible, so the setting needs a follower that runs.
 
 use serde_json::json;
 
-use crate::parameters::{boolean, object};
+use crate::parameters::{Json, boolean, object};
 use crate::{Description, Error, ErrorKind};
 
 use super::context::Context;
@@ -21,8 +21,15 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
     let is_enabled = required(specification, "PointInTimeRecoveryEnabled", boolean)?;
     let days = integer(specification, DAYS, 1..=DAYS_MAX)?.unwrap_or(DAYS_MAX);
 
+    let partitions = context.coordinator.partitions();
+    let is_followed = partitions.is_followed().await?;
+
     let regions = Regions::of(context);
     let edit = |table: &mut Description| {
+        if is_enabled && !is_followed {
+            return Err(no_follower(&partitions.placement().keyspace));
+        }
+
         regions.set(table, DAYS, is_enabled.then(|| days.into()));
         Ok(())
     };
@@ -33,14 +40,25 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
             .ignored
             .push("PointInTimeRecoverySpecification".to_owned());
     }
-    Ok(respond(&regions, &table.description))
+    let days = regions.setting(&table.description, DAYS);
+    Ok(respond(days, is_followed))
 }
 
 pub(super) async fn describe(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
     let status = context.status(name).await.map_err(backup_error)?;
-    Ok(respond(&Regions::of(context), &status.table.description))
+    let is_followed = context.coordinator.partitions().is_followed().await?;
+
+    let days = Regions::of(context).setting(&status.table.description, DAYS);
+    Ok(respond(days, is_followed))
+}
+
+fn no_follower(keyspace: &str) -> Error {
+    Error::validation(format!(
+        "Point-in-time recovery needs a backup follower, but none has reported keyspace `{keyspace}` lately. Start \
+         `sterna backup PATH --follow` with a token that may read the keyspace, and try again when it has saved its first segment"
+    ))
 }
 
 /// DynamoDB reports a missing table with another type in its operations on backups, and SDKs expect only that type here.
@@ -52,12 +70,14 @@ fn backup_error(mut error: Error) -> Error {
 }
 
 /// It names no restorable times, because a node does not know which backups exist.
-fn respond(regions: &Regions, table: &Description) -> Response {
-    let recovery = match regions.setting(table, DAYS) {
+fn respond(declared_days: Option<&Json>, is_followed: bool) -> Response {
+    let recovery = match declared_days.filter(|_| is_followed) {
         Some(days) => json!({"PointInTimeRecoveryStatus": "ENABLED", DAYS: days}),
         None => json!({"PointInTimeRecoveryStatus": "DISABLED"}),
     };
+
+    let status = if is_followed { "ENABLED" } else { "DISABLED" };
     let description =
-        json!({"ContinuousBackupsStatus": "ENABLED", "PointInTimeRecoveryDescription": recovery});
+        json!({"ContinuousBackupsStatus": status, "PointInTimeRecoveryDescription": recovery});
     Response::of(&json!({"ContinuousBackupsDescription": description}))
 }

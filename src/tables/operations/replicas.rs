@@ -8,6 +8,7 @@ use crate::parameters::{Json, Object, array, get, object, string};
 use crate::{Description, Error, ErrorKind, Placement};
 
 use super::context::Context;
+use super::encryption;
 use super::input::{check_length, choice, optional, required, variant};
 
 /// The setting with the parameters of each replica, by the name of its region.
@@ -41,6 +42,8 @@ pub(super) struct Regions {
     own: String,
     /// How the client spells it.
     own_spelling: String,
+    /// Whether their volumes are encrypted.
+    is_encrypted: bool,
 }
 
 impl Regions {
@@ -55,6 +58,7 @@ impl Regions {
             own: own.to_owned(),
             own_spelling: own_spelling.to_owned(),
             placement,
+            is_encrypted: context.coordinator.partitions().is_encrypted(),
         }
     }
 
@@ -166,6 +170,9 @@ impl Regions {
 
         for replica in others.values_mut().filter_map(Json::as_object_mut) {
             replica.remove(OWN_SETTINGS);
+            if !self.is_encrypted {
+                replica.remove(encryption::KEY);
+            }
             replica.insert("ReplicaStatus".to_owned(), "ACTIVE".into());
             if let Some(class) = replica.remove("TableClassOverride") {
                 replica.insert(

@@ -1,4 +1,4 @@
-//! Deletion protection, and the settings for billing and encryption. Those have no effect, but tools compare them with what they have declared.
+//! Deletion protection, and the settings for billing. Those have no effect, but tools compare them with what they have declared.
 
 use serde_json::json;
 
@@ -116,21 +116,6 @@ pub(super) fn describe_table(table: &Description, created: &Json) -> Vec<(&'stat
     ]);
     let class = table.settings.get(TABLE_CLASS);
     members.extend(class.map(|it| ("TableClassSummary", json!({TABLE_CLASS: it}))));
-
-    if let Some(specification) = encryption(&table.settings) {
-        let kind = specification
-            .get("SSEType")
-            .cloned()
-            .unwrap_or(json!("KMS"));
-        let key = specification
-            .get("KMSMasterKeyId")
-            .map(|it| ("KMSMasterKeyArn", it.clone()));
-        let description = [("Status", json!("ENABLED")), ("SSEType", kind)];
-        members.push((
-            "SSEDescription",
-            description.into_iter().chain(key).collect(),
-        ));
-    }
     members
 }
 

@@ -14,6 +14,7 @@ use crate::{Description, Error, Freshness, Status, Table};
 use super::context::Context;
 use super::declaration;
 use super::describe::table_description;
+use super::encryption;
 use super::input::{integer, optional, required};
 use super::limits::{check_attribute_name, check_table_name};
 use super::replicas::Regions;
@@ -29,9 +30,11 @@ pub(super) async fn create(context: &mut Context<'_>) -> Result<Response, Error>
     let regions = Regions::of(context);
     let description = declaration::create(&request, &regions)?;
 
+    // Applications that create their tables at each start must learn that one exists, whatever they declare.
+    let partitions = context.coordinator.partitions();
     let change = |present: Option<Description>| match present {
         Some(table) => Err(regions.name_in_use(name, &table)),
-        None => Ok(description.clone()),
+        None => encryption::check(&request, partitions).map(|()| description.clone()),
     };
     let table = context.coordinator.define(name, &change).await?;
     context.ignored = declaration::ignored(&request);
@@ -60,9 +63,13 @@ pub(super) async fn update(context: &mut Context<'_>) -> Result<Response, Error>
     let request = context.table_request()?;
     let name = context.table_name(&request)?;
     let regions = Regions::of(context);
-    let table = context
-        .alter(name, &|it| declaration::update(it, &request, &regions))
-        .await?;
+
+    let partitions = context.coordinator.partitions();
+    let edit = |table: &mut Description| {
+        encryption::check(&request, partitions)?;
+        declaration::update(table, &request, &regions)
+    };
+    let table = context.alter(name, &edit).await?;
     context.ignored = declaration::ignored(&request);
 
     // The change has succeeded, even if a partition does not report its sizes.

@@ -342,7 +342,6 @@ async fn a_token_for_data_finds_its_tables_and_drops_none_through_the_feed() {
             "/v1/changes/wide?fill=a&step=begin",
             r#"{"items":[{"key":"orders","definition":{}}]}"#,
         ),
-        ("/v1/counter/default/a", r#"{"add":0}"#),
     ] {
         let reply = server
             .client()
@@ -405,13 +404,7 @@ async fn a_response_names_the_parameters_that_had_no_effect() {
     sdk.create().await;
 
     let response = sdk
-        .call(
-            "UpdateTable",
-            json!({"SSESpecification": {"Enabled": true}, "Colour\n": 1}),
-        )
+        .call("UpdateTable", json!({"Size": 2, "Colour\n": 1}))
         .await;
-    assert_eq!(
-        response.header("sterna-ignored"),
-        Some(r"Colour\n, SSESpecification")
-    );
+    assert_eq!(response.header("sterna-ignored"), Some(r"Colour\n, Size"));
 }

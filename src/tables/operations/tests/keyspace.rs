@@ -78,6 +78,8 @@ pub(super) struct Keyspace {
     pub(super) is_sterna_client: bool,
     /// The regions of the keyspace, unless they are `us` and `eu`.
     pub(super) regions: Option<&'static [&'static str]>,
+    /// Whether it is on encrypted volumes, and a backup follower saves it.
+    pub(super) is_protected: bool,
     /// The cluster version that the node knows, unless that is the newest.
     pub(super) known_version: Option<u16>,
     /// The size of what partitions have answered to reads.
@@ -112,7 +114,8 @@ impl Keyspace {
             let (call, expected) = step.split_once("=>").unwrap_or((step, "{'__type':null}"));
             let found = self.answer(call);
             let is_right = if expected.trim().starts_with('{') {
-                includes(&found, &expand(expected).parse().unwrap())
+                let expected = sterna_wire::json_tree::parse(expand(expected).as_bytes());
+                includes(&found, &expected.unwrap())
             } else {
                 let has = |word| found.to_string().contains(word);
                 found["__type"].is_string() && expected.split_whitespace().all(has)
@@ -146,7 +149,7 @@ impl Keyspace {
         if response.body.is_empty() {
             return serde_json::json!({});
         }
-        serde_json::from_slice(&response.body).unwrap()
+        sterna_wire::json_tree::parse(&response.body).unwrap()
     }
 
     /// Gives a partition the incarnation that follows a loss of data.
@@ -279,6 +282,14 @@ impl Partitions for Keyspace {
             regions: regions.iter().map(ToString::to_string).collect(),
             is_strong: false,
         }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.is_protected
+    }
+
+    fn is_followed(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async { Ok(self.is_protected) })
     }
 
     fn deciding_region(&self) -> Option<RegionId> {

@@ -188,6 +188,7 @@ fn a_table_shows_its_declared_replicas_each_with_its_own_recovery() {
         )
     };
     let mut keyspace = Keyspace::new(1);
+    keyspace.is_protected = true;
     keyspace.run("DescribeTable {$T} => {'Table':{'Replicas':null, 'SSEDescription':null}};
         UpdateContinuousBackups {$T, 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':true}};
         UpdateTable {$T, 'SSESpecification':{'Enabled':true, 'KMSMasterKeyId':'k'}} => {'TableDescription':{'SSEDescription':{'KMSMasterKeyArn':'k'}}};
@@ -204,6 +205,40 @@ fn a_table_shows_its_declared_replicas_each_with_its_own_recovery() {
     keyspace.run(&recovery("ENABLED"));
     keyspace.run("UpdateTable {$T, 'ReplicaUpdates':[{'Delete':{'RegionName':'eu-1'}}], 'SSESpecification':{'Enabled':false}}
         => {'TableDescription':{'Replicas':null, 'SSEDescription':null}}");
+}
+
+#[test]
+fn encryption_and_recovery_are_refused_and_hidden_while_they_do_not_exist() {
+    let encrypt = "'SSESpecification':{'Enabled':true}";
+    let replicate = "'ReplicaUpdates':[{'Create':{'RegionName':'eu', 'KMSMasterKeyId':'k'}}]";
+    let recover = "'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':true}";
+
+    let mut keyspace = Keyspace::new(1);
+    keyspace.run(&format!(
+        "CreateTable {{$NEW, $BILLING, {encrypt}}} => Validation encrypted_volumes;
+        UpdateTable {{$T, {encrypt}}} => Validation encrypted_volumes;
+        UpdateTable {{$T, {replicate}}} => Validation encrypted_volumes;
+        UpdateContinuousBackups {{$T, {recover}}} => Validation --follow"
+    ));
+
+    keyspace.is_protected = true;
+    keyspace.run(&format!(
+        "CreateTable {{$NEW, $BILLING, {encrypt}}};
+        UpdateTable {{$T, {encrypt}, {replicate}}};
+        UpdateContinuousBackups {{$T, {recover}}}"
+    ));
+
+    keyspace.is_protected = false;
+    keyspace.run(&format!(
+        "CreateTable {{$NEW, $BILLING, {encrypt}}} => ResourceInUse"
+    ));
+    keyspace.run("UpdateItem {$ADD};
+        UpdateTable {$T, 'DeletionProtectionEnabled':true}
+            => {'TableDescription':{'SSEDescription':null, 'Replicas':[{'RegionName':'eu', 'KMSMasterKeyId':null}]}};
+        DescribeContinuousBackups {$T} => {'ContinuousBackupsDescription':
+            {'ContinuousBackupsStatus':'DISABLED', 'PointInTimeRecoveryDescription':{'PointInTimeRecoveryStatus':'DISABLED'}}};
+        UpdateTable {$T, 'SSESpecification':{'Enabled':false}};
+        UpdateContinuousBackups {$T, 'PointInTimeRecoverySpecification':{'PointInTimeRecoveryEnabled':false}}");
 }
 
 #[test]
