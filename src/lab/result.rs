@@ -13,6 +13,9 @@ pub(super) const FORMAT: u32 = 1;
 /// `result.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Results {
+    /// Whether all nodes have confirmed all events, and each load has results in all its regions. In the file, the warnings say that.
+    #[serde(skip)]
+    pub(super) is_complete: bool,
     pub(super) format: u32,
     pub(super) name: String,
     pub(super) title: String,

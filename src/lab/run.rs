@@ -88,9 +88,19 @@ pub(super) async fn run(
     });
     let (reports, (), catch_up, spares) = tokio::try_join!(load, watched, catch_up, spares)?;
     bar.finish_and_clear();
+
+    // Up to here, the warnings name only the events that a node has not confirmed.
+    for (plan, report) in plans.iter().zip(&reports) {
+        for region in plan.unmeasured_regions(report) {
+            node_warnings.push(format!("No operation of a load has succeeded in {region}."));
+        }
+    }
+    let is_complete = node_warnings.is_empty();
+
     let machine = sampler.machine();
     let mut results = Results {
         format: FORMAT,
+        is_complete,
         name: name.to_owned(),
         title: experiment.title.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

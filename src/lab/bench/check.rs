@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 use sterna_client::internal::ItemResult;
 use sterna_client::{Client, Error};
-use sterna_command::{Exit, Result};
+use sterna_command::{CommandError, Exit, Result};
 use sterna_core::Consistency;
 use sterna_wire::Blob;
 use tokio::time::Instant;
@@ -51,6 +51,13 @@ pub(super) async fn run(
     out: &mut dyn Write,
 ) -> Result<Exit> {
     let acked = read_ack_log(path)?;
+    if acked.is_empty() {
+        return Err(CommandError::Negative(format!(
+            "nothing was checked: {} has no acknowledged write. Make it with `sterna bench --ack-log`",
+            path.display()
+        )));
+    }
+
     let until = Instant::now() + scope.wait;
     let client = client.clone().with_consistency(Some(Consistency::Regional));
     let mut lost = Vec::new();
@@ -129,7 +136,10 @@ async fn find_losses(
         left = left.split_at(read_count).1;
         for (n, (key, acked)) in batch.iter().take(read_count).enumerate() {
             let loss = match &read {
-                Ok(results) => results.get(n).and_then(|result| loss(result, *acked)),
+                Ok(results) => match results.get(n) {
+                    Some(result) => loss(result, *acked),
+                    None => Some("no result in the node's answer".to_owned()),
+                },
                 Err(error) => Some(format!("an error: {error}")),
             };
             losses.extend(loss.map(|found| Loss {

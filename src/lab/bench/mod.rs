@@ -35,6 +35,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// With --ack-log, every acknowledged write is logged. --check-ack-log reads them back from every region, and reports
 /// lost writes. You may kill nodes during a run: errors do not stop it.
+///
+/// The exit code is 1 if the run is interrupted, or if no operation has succeeded in one of its regions.
 #[derive(Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 #[command(after_help = "\
@@ -148,14 +150,28 @@ impl BenchArgs {
         if !self.json {
             show::plan(&plan, out)?;
         }
-        let report = load::run(&plan, stop_signal()?).await?;
+        let (signal, mut is_interrupted) = (stop_signal()?, false);
+        let interrupt = async {
+            signal.await;
+            is_interrupted = true;
+        };
+        let report = load::run(&plan, interrupt).await?;
         if self.json {
             show::json(&plan, &report, out)?;
         } else {
             show::tables(&report, out)?;
         }
-        let has_results = report.lines.iter().any(|line| line.ok > 0);
-        Ok(Exit::success_if(has_results && report.unlogged == 0))
+
+        if is_interrupted {
+            tracing::warn!("the run was interrupted, so the results are of only a part of it");
+        }
+        let unmeasured = plan.unmeasured_regions(&report);
+        for region in &unmeasured {
+            tracing::warn!("no operation has succeeded in {region}");
+        }
+
+        let is_complete = !is_interrupted && unmeasured.is_empty() && report.unlogged == 0;
+        Ok(Exit::success_if(is_complete))
     }
 
     async fn plan(&self, client: &Client, status: &Status) -> Result<Plan> {
@@ -216,6 +232,9 @@ impl BenchArgs {
         };
         let mut one_way = BTreeMap::new();
         for ((a, b), rtt_ms) in round_trips {
+            // The round trip of a mistyped region would have no effect.
+            region_nodes(status, &format!("{a},{b}"))?;
+
             let half = Duration::try_from_secs_f64(rtt_ms / 2e3).map_err(|error| {
                 CommandError::usage(format!("round-trip time {rtt_ms}: {error}"))
             })?;

@@ -50,8 +50,7 @@ const NAME_BYTES_MAX: usize = 50;
 /// Each figure has its median, and also its p99 if it has at least 300 samples. Ask for them with --samples 300: the plan then
 /// takes six minutes for three regions, instead of two.
 ///
-/// The exit code is 1 if a request fails while latency is measured. If you give an option for the traffic, it is also 1 if the traffic
-/// cannot be measured.
+/// The exit code is 1 if a request fails while latency is measured, or if the traffic cannot be measured.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   sterna lab plan us-east-1 eu-west-1 ap-southeast-1 --samples 300
@@ -162,13 +161,7 @@ impl PlanArgs {
         }
         writeln!(out, "\nopen {}", page.display())?;
 
-        let is_complete = traffic.is_some() || !self.requires_traffic();
-        Ok(Exit::success_if(errors.is_empty() && is_complete))
-    }
-
-    /// Earlier releases measure no traffic, so it must not fail their command lines.
-    fn requires_traffic(&self) -> bool {
-        self.traffic.is_some()
+        Ok(Exit::success_if(errors.is_empty() && traffic.is_some()))
     }
 
     fn network(&self) -> Result<Network<'_>> {

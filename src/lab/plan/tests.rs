@@ -198,12 +198,3 @@ fn any_allowed_number_of_regions_makes_a_topology() {
         }
     }
 }
-
-#[test]
-fn only_an_option_for_the_traffic_requires_it() {
-    let parse = |line| parse(line).unwrap();
-
-    assert!(!parse("plan london paris --seconds 5").requires_traffic());
-    assert!(parse("plan london paris --writes 100").requires_traffic());
-    assert!(parse("plan london paris --zone-price 0").requires_traffic());
-}

@@ -1,11 +1,14 @@
-//! `sterna lab plan` with Redis commands and tables. The browser tests run it with HTTP.
+//! `sterna lab plan` with Redis commands and tables, which the browser tests run with HTTP; the exit codes of experiments and load tests.
 
 use std::collections::BTreeSet;
 use std::fs;
 
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{assert_has, expect_exit, sterna};
+use crate::harness::{
+    ProcessCluster, assert_has, expect_exit, send_signal, sterna, topology, until,
+};
 
 #[test]
 fn a_plan_measures_redis_commands_and_tables() {
@@ -51,4 +54,42 @@ fn a_plan_measures_redis_commands_and_tables() {
         let wanted = common.iter().chain(own).map(|it| (*it).to_owned());
         assert_eq!(measured, wanted.collect::<BTreeSet<_>>());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_test_that_has_done_less_than_it_was_asked_fails() {
+    let mut cluster = ProcessCluster::launch(&topology("less", &[("us", 1), ("eu", 1)])).await;
+    let bench = "bench --warmup 1ms --concurrency 1";
+
+    cluster.write("empty.tsv", "");
+    let unchecked = cluster.expect(1, "us-1", "bench --check-ack-log empty.tsv");
+    assert_has(&unchecked, &["nothing was checked"]);
+
+    let mistyped = format!("{bench} --count 1 --lag --rtt us:ue=70");
+    assert_has(&cluster.expect(2, "us-1", &mistyped), &["no region `ue`"]);
+
+    let long = format!("{bench} --regions us --duration 10m --ack-log acks.tsv");
+    cluster.write("acks.tsv", "");
+    cluster.spawn("bench", cluster.command("us-1", &long));
+    until("a write is acknowledged", async || {
+        cluster.read("acks.tsv").lines().count() > 100
+    })
+    .await;
+    send_signal(&cluster.running["bench"], Signal::TERM);
+    assert_eq!(cluster.ended("bench").await.code(), Some(1));
+
+    cluster.kill(&["eu-1"]);
+    let partial = cluster.expect(1, "us-1", &format!("{bench} --duration 2s"));
+    assert_has(&partial, &["no operation has succeeded in eu"]);
+}
+
+#[test]
+fn an_experiment_whose_event_never_happens_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "title = 'late'\ntopology = 'local'\nwarmup_s = 0\nduration_s = 1\n[[load]]\nworkload = 'write'\n[[event]]\nat_s = 2\ncut = ['us-east', 'eu-west']\n";
+    fs::write(dir.path().join("late.toml"), text).unwrap();
+
+    let mut run = sterna();
+    run.args(["lab", "run", "late.toml"]).current_dir(&dir);
+    assert_has(&expect_exit(2, &mut run), &["raise `duration_s`"]);
 }

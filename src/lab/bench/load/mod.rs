@@ -116,3 +116,16 @@ pub(crate) struct AckLogPlan {
     /// An id that is part of every key, so that no two runs write the same keys.
     pub(crate) run: u64,
 }
+
+impl Plan {
+    /// The regions that were to get load, but in which no operation has succeeded.
+    pub(crate) fn unmeasured_regions(&self, report: &Report) -> Vec<&str> {
+        let has_results = |region: &str| {
+            let mut lines = report.lines.iter();
+            lines.any(|line| line.region == region && line.ok > 0)
+        };
+
+        let regions = self.regions.iter().map(|it| it.region.as_str());
+        regions.filter(|region| !has_results(region)).collect()
+    }
+}
