@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use sterna_core::evaluation::{ClientId, CommandBatch, Reply, Task, TrackingHints};
 use sterna_core::{Duration, Feature, Operation, Time};
-use sterna_evaluator::{Blocks, find, is_allowed};
+use sterna_evaluator::{Blocks, find, is_allowed, needs_logged_reply};
 
 use crate::blocking::{BlockTimeout, BlockingState, SubBatch, block_timeout};
 use crate::context::DispatchContext;
+use crate::dispatcher::leaderless_timeout;
 use crate::failure::Failure;
 use crate::scripts::{ScriptStatements, Scripts};
 use crate::slots::Slots;
@@ -150,7 +151,20 @@ impl Call {
             batch: batch.clone(),
             injected: scripts.add_statements(&mut batch),
         });
-        let operation = if Feature::Tasks.is_in(context.cluster_version) {
+
+        let is_logged = Feature::LoggedReplies.is_in(context.cluster_version)
+            && batch.statements.iter().any(needs_logged_reply);
+        let operation = if is_logged {
+            // `refuse_after` does not shorten blocking commands.
+            let is_blocking = matches!(self.kind, CallKind::Blocking(_));
+            let task = Task::LoggedCommands {
+                batch,
+                since,
+                hints,
+                patience: leaderless_timeout(context.refuse_after.filter(|_| !is_blocking)),
+            };
+            Operation::Task(partition, Box::new(task))
+        } else if Feature::Tasks.is_in(context.cluster_version) {
             let task = Task::Commands {
                 batch,
                 since,

@@ -188,7 +188,7 @@ fn routing(command: &[Bytes]) -> Routing {
 fn statement_keys(statement: &Statement) -> impl Iterator<Item = &[u8]> {
     // A watched key is prefixed with its database number.
     let watched = statement.watched.iter().flatten();
-    let watched = watched.filter_map(|(key, _)| key.get(1..));
+    let watched = watched.filter_map(|key| key.name.get(1..));
     let named = statement.commands.iter().flat_map(|command| keys(command));
     named.map(|key| &key[..]).chain(watched)
 }

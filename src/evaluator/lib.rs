@@ -16,6 +16,7 @@ mod object;
 mod requests;
 mod scripts;
 mod sizes;
+mod taking;
 mod tasks;
 #[cfg(test)]
 mod testing;
@@ -50,6 +51,7 @@ pub use requests::{PagePosition, etag};
 pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 pub use sizes::Sizes;
 pub use sterna_core::evaluation::Reply;
+pub use taking::needs_logged_reply;
 pub use version::RedisVersion;
 
 /// The limit of the scripts of all keyspaces. Beyond it, the keyspace with the most forgets them.

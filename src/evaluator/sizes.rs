@@ -21,6 +21,8 @@ pub struct Sizes {
     pub(crate) rare_trim: usize,
     /// A pipeline that has begun continues until its round changes this many bytes. The rest costs its client another commit.
     pub(crate) pipeline_bytes: usize,
+    /// A transaction whose watches the leader does not know searches at most this many changed records in the change log.
+    pub(crate) searched_changes: usize,
 }
 
 impl Sizes {
@@ -34,6 +36,7 @@ impl Sizes {
         trim: 10_000,
         rare_trim: usize::MAX,
         pipeline_bytes: 1 << 20,
+        searched_changes: 250_000,
     };
 
     /// For tests: nearly every collection counts as large, and only a few keys stay in memory.
@@ -46,6 +49,7 @@ impl Sizes {
         trim: 3,
         rare_trim: usize::MAX,
         pipeline_bytes: 0,
+        searched_changes: 100,
     };
 
     /// For tests: no command waits, but each trim is written as one record.

@@ -14,7 +14,7 @@ use crate::db::Db;
 use crate::error::Error;
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE, commands, requests};
 
-/// A round takes no further tasks once its effects exceed `effects_bytes_max / EFFECTS_FULL_DIVISOR`.
+/// A round takes no further tasks once its effects or its logged replies exceed `effects_bytes_max / EFFECTS_FULL_DIVISOR`.
 const EFFECTS_FULL_DIVISOR: usize = 12;
 /// A round takes no further tasks after reading this many records.
 const RECORDS_READ_FULL: usize = 4_096;
@@ -42,14 +42,22 @@ pub(crate) struct Aborts {
     pub(crate) deferred: Option<(usize, Awaited)>,
 }
 
+/// What the tasks of a round have led to. See the fields of [`Evaluation`](sterna_core::evaluation::Evaluation).
+pub(crate) struct TaskResults {
+    pub(crate) results: Vec<Evaluated>,
+    pub(crate) unchanged: Vec<usize>,
+}
+
 /// Evaluates the tasks of a round, and skips the statements that earlier attempts have aborted.
 pub(crate) fn evaluate(
     db: &mut Db<'_>,
     round: &EvalRound,
     aborts: &BTreeMap<usize, Aborts>,
     began: Time,
-) -> Result<Vec<Evaluated>, Abort> {
+) -> Result<TaskResults, Abort> {
     let mut results = Vec::with_capacity(round.tasks.len());
+    let mut unchanged = Vec::new();
+    let mut logged_bytes = 0;
     let abort = |error| Abort {
         task: 0,
         statement: None,
@@ -69,24 +77,40 @@ pub(crate) fn evaluate(
             aborts: aborts.get(&number).unwrap_or(&no_aborts),
             full_at: began.after(ROUND_TIME_FULL),
         };
-        if has_many_effects(db) || number > last_aborted && runner.has_run_long(db) {
+        let has_many_replies = logged_bytes > db.effects_bytes_max / EFFECTS_FULL_DIVISOR;
+        if has_many_effects(db)
+            || has_many_replies
+            || number > last_aborted && runner.has_run_long(db)
+        {
             break;
         }
         db.begin_statement();
+        let changes = db.changes();
         let result = match task {
-            Task::Commands { batch, .. } => runner.run_prefix(db, batch)?,
+            Task::Commands { batch, .. } | Task::LoggedCommands { batch, .. } => {
+                runner.run_prefix(db, batch)?
+            }
             Task::Legacy(batch) => runner.run_all_or_none(db, batch)?,
             Task::Key(request) => runner.request(db, request)?,
             // Routing refuses these in a Redis keyspace.
             Task::Table(_) => Evaluated::Done(TaskOutcome::SendAgain),
         };
+
+        if matches!(task, Task::LoggedCommands { .. }) {
+            if db.changes() == changes {
+                unchanged.push(number);
+            } else if let Evaluated::Done(TaskOutcome::Replies(replies)) = &result {
+                logged_bytes += replies.iter().map(Reply::size).sum::<usize>();
+            }
+        }
+
         if let (Evaluated::Done(outcome), true) = (&result, db.has_pending_removals()) {
             results.push(Evaluated::Removing(outcome.clone()));
             break;
         }
         results.push(result);
     }
-    Ok(results)
+    Ok(TaskResults { results, unchanged })
 }
 
 /// The evaluation of one task.

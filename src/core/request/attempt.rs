@@ -28,3 +28,21 @@ pub struct Attempt {
     /// The clock of the client's node. No log entry with an earlier clock has effects of the attempt.
     pub(crate) sent: Timestamp,
 }
+
+/// Names an [`Attempt`] in the log. A process stamps no two attempts with the same clock. Older attempts sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct AttemptId {
+    pub(crate) sent: Timestamp,
+    node: NodeId,
+    process: ProcessId,
+}
+
+impl Attempt {
+    pub(crate) fn id(self) -> AttemptId {
+        AttemptId {
+            sent: self.sent,
+            node: self.fence.node,
+            process: self.fence.process,
+        }
+    }
+}

@@ -141,6 +141,8 @@ pub enum Operation {
     Purge(u16, Box<PurgeRequest>),
     /// A step of an erasure in a partition. Since cluster version 11.
     Forget(u16, Box<ForgetRequest>),
+    /// [`Operation::Trace`] for an attempt of [`Task::LoggedCommands`]. If that has run, this returns its outcome. Since cluster version 12.
+    OutcomeQuery(u16, Box<attempt::Attempt>),
 }
 
 impl Operation {
@@ -179,6 +181,7 @@ impl Operation {
             | Self::InspectFrom(..)
             | Self::TableRead(..)
             | Self::FeedWithCursor(..)
+            | Self::OutcomeQuery(..)
             | Self::Forget(..) => true,
         }
     }
@@ -213,9 +216,16 @@ impl Operation {
             return None;
         };
         match &**task {
-            Task::Commands { batch, .. } | Task::Legacy(batch) => Some(batch),
+            Task::Commands { batch, .. }
+            | Task::LoggedCommands { batch, .. }
+            | Task::Legacy(batch) => Some(batch),
             Task::Key(_) | Task::Table(_) => None,
         }
+    }
+
+    /// Whether the operation asks for its reply to be logged.
+    pub(crate) fn has_logged_reply(&self) -> bool {
+        matches!(self, Self::Task(_, task) if matches!(**task, Task::LoggedCommands { .. }))
     }
 
     /// What the operation asks an evaluator about keys.

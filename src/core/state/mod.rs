@@ -6,6 +6,7 @@
 mod audit;
 mod batch;
 mod change;
+mod change_search;
 mod command;
 mod contention;
 pub(crate) mod data_model;
@@ -67,6 +68,7 @@ pub use crate::model::element::is_stream_entry;
 pub use audit::{AuditCursor, audit, audit_step};
 pub(crate) use batch::BATCH_BYTES_MAX;
 pub use batch::{ChangeLogPosition, ChangesQuery, PageQuery, Part};
+pub use change_search::{ChangeSearch, search_changes};
 pub(crate) use command::size_of_records;
 pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
@@ -171,7 +173,7 @@ impl State {
     }
 
     /// Reads the state without `staging`, `live` and `cache`, which take a lookup each.
-    fn load_main_row(
+    pub fn load_main_row(
         partition: PartitionId,
         store: &(impl Read + ?Sized),
     ) -> Result<Self, StoreError> {

@@ -43,6 +43,8 @@ struct Entry {
     changed_statement: u64,
     /// Whether the current round may have changed the object.
     is_in_round: bool,
+    /// Whether it has really changed it, as `WATCH` counts changes.
+    is_changed_in_round: bool,
     /// How much was loaded before an undo. That much is reloaded without a limit: if the reload deferred the command batch, a transaction
     /// with several such keys might never finish.
     undone: Option<LoadScope>,
@@ -156,6 +158,15 @@ impl ObjectCache {
             .is_some_and(|entry| entry.statement == self.statement)
     }
 
+    /// Whether an earlier statement of the current round has written a key of a client that still exists.
+    pub(crate) fn has_earlier_writes(&self) -> bool {
+        let keys = self.changed.iter();
+        let keys = keys.filter(|key| !crate::databases::is_internal(key));
+        let mut entries = keys.filter_map(|key| self.entries.get(key));
+
+        entries.any(|it| it.changed_statement < self.statement && it.object.value().is_some())
+    }
+
     pub(crate) fn has_statement_reloaded(&self) -> bool {
         self.reloading_statement == self.statement
     }
@@ -197,6 +208,21 @@ impl ObjectCache {
     pub(crate) fn is_unapplied(&self, key: &Bytes) -> bool {
         let entry = self.entries.get(key);
         entry.is_some_and(|entry| entry.written > self.applied || entry.is_in_round)
+    }
+
+    /// Whether this round has changed a key, or an earlier one has written it and the store lacks that.
+    pub(crate) fn has_unapplied_change(&self, key: &Bytes) -> bool {
+        let entry = self.entries.get(key);
+        entry.is_some_and(|entry| entry.written > self.applied || entry.is_changed_in_round)
+    }
+
+    /// The most rounds, including this one, that may have written a key without the store having that yet.
+    pub(crate) fn unapplied_writes(&self, key: &Bytes) -> usize {
+        if self.is_unapplied(key) {
+            self.unapplied.len() + 1
+        } else {
+            0
+        }
     }
 
     /// The size of what the current round changes, in bytes.
@@ -343,6 +369,7 @@ impl ObjectCache {
         };
         entry.changed_statement = self.statement;
         if entry.object.has_changed() {
+            entry.is_changed_in_round = true;
             self.watches.on_changed(key);
         }
         self.memory.count(key, entry);
@@ -388,6 +415,7 @@ impl ObjectCache {
                 continue;
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
+            entry.is_changed_in_round = false;
             let mut update = entry.object.take_update(self.time, cluster_version, life);
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
@@ -418,6 +446,7 @@ impl ObjectCache {
                 continue;
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
+            entry.is_changed_in_round = false;
             if let Some(had) = entry.object.undo(self.jobs.undo(&key)) {
                 entry.undone.get_or_insert(had);
                 is_stored &= entry.written <= self.applied;

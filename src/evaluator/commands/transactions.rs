@@ -1,11 +1,11 @@
 //! `MULTI`, `EXEC` and `WATCH`. The endpoint collects the commands of a transaction.
 
 use bytes::Bytes;
-use sterna_core::evaluation::Reply;
+use sterna_core::evaluation::{Reply, WatchedKey};
 
 use super::arguments::Arguments;
 use super::{Command, Effect, Keys, admit, call, known, scripts};
-use crate::db::{Db, Waiting};
+use crate::db::{Db, Waiting, WatchVerdict};
 use crate::error::{Error, Result};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
@@ -17,36 +17,29 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("unwatch", 1, Effect::None, Keys::None, |_, _| Ok(Reply::OK)).not_in_scripts(),
 ];
 
+/// The reason for refusing a transaction that may or may not have been overtaken. A nil would tell the client that a key has changed.
+const CANNOT_TELL: &[u8] =
+    b"the leader cannot tell whether the watched keys have changed, for example after a failover: \
+    nothing was written; begin again with WATCH";
+
 /// Replies with the versions of the keys. The endpoint keeps them for [`transaction`].
 fn watch(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
-    let versions = arguments.rest().iter().map(|key| {
-        let version = i64::try_from(db.watch(key)?).unwrap_or(i64::MAX);
-        Ok(Reply::Integer(version))
-    });
-    Ok(Reply::Array(versions.collect::<Result<_>>()?))
+    db.watch(arguments.rest()).map(Reply::Array)
 }
 
-/// Evaluates the commands, unless a watched key has changed. Each watched key is prefixed with a byte for its database. As in Redis, an
-/// error of one command does not undo the others. But if one is refused, or the time is up, none has an effect.
+/// Evaluates the commands, unless a watched key has changed. As in Redis, an error of one command does not undo the others. But if one is
+/// refused, or the time is up, none has an effect.
 pub(crate) fn transaction(
     db: &mut Db<'_>,
-    watched: &[(Bytes, u64)],
+    watched: &[WatchedKey],
     commands: &[Vec<Bytes>],
 ) -> Result<Reply> {
-    let current = db.database();
-    for (name, version) in watched {
-        let Some(database) = name.first() else {
-            continue;
-        };
-        db.select(*database);
-        let key = name.slice(1..);
-        let is_same = db.has_version(&key, *version);
-        db.note_checked([&key]);
-        db.select(current);
-        if !is_same {
-            return Ok(Reply::NullArray);
-        }
+    match db.check_watched(watched)? {
+        WatchVerdict::Unchanged => {}
+        WatchVerdict::Changed => return Ok(Reply::NullArray),
+        WatchVerdict::Unknown => return Err(Error::Refused(aborted(CANNOT_TELL))),
     }
+
     // Undoing commands is expensive, so look for refusals first.
     for command in commands {
         match known(command).and_then(|found| admit(db, found, command)) {

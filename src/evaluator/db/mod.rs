@@ -10,14 +10,13 @@ mod limits;
 mod notifications;
 mod removals;
 mod sweep;
+mod watch_checks;
 pub(crate) mod watches;
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{
-    Access, CommandBatch, EvalRound, Evaluated, Evaluation, Reply, Wanted,
-};
+use sterna_core::evaluation::{Access, CommandBatch, EvalRound, Evaluation, Reply, Wanted};
 use sterna_core::state::{Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
 use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
@@ -26,6 +25,7 @@ use crate::databases::stored_key;
 use crate::error::{Error, Result};
 use crate::object::{LoadScope, Object, Source};
 use crate::scripts::Scripts;
+use crate::tasks::TaskResults;
 use crate::types::list::InsertId;
 use crate::types::value::{Kind, Text, Value};
 
@@ -34,6 +34,7 @@ use blind::Blindness;
 use capacity::Capacity;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, WrittenKey};
+pub(crate) use watch_checks::WatchVerdict;
 
 /// Whether a blocking command may block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -521,25 +522,6 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Watches a key, and returns its version.
-    pub(crate) fn watch(&mut self, key: &Bytes) -> Result<u64> {
-        let (deadline, stored) = (self.expires(key)?, self.stored(key));
-        let deadline = deadline
-            .into_iter()
-            .chain(self.next_field_deadline(key)?)
-            .min();
-        let exists = self.exists(key)?;
-        Ok(self
-            .cache
-            .watches
-            .watch(&stored, deadline, exists, self.now))
-    }
-
-    /// Whether a key still has a version from [`Db::watch`].
-    pub(crate) fn has_version(&self, key: &Bytes, version: u64) -> bool {
-        self.cache.watches.version(&self.stored(key), self.now) == Some(version)
-    }
-
     /// Sends a message to the subscribers of a channel, if the round is committed.
     pub(crate) fn publish(&mut self, channel: Bytes, message: Bytes) {
         self.published_bytes += channel.len() + message.len();
@@ -603,7 +585,7 @@ impl<'a> Db<'a> {
     }
 
     /// Ends the round.
-    pub(crate) fn finish(mut self, results: Vec<Evaluated>) -> Evaluation {
+    pub(crate) fn finish(mut self, tasks: TaskResults) -> Evaluation {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
@@ -637,7 +619,8 @@ impl<'a> Db<'a> {
         self.cache.end_round(swept, version, life, slice, visit);
         self.end_notifications(written);
         Evaluation {
-            results,
+            results: tasks.results,
+            unchanged: tasks.unchanged,
             writes,
             ready,
             published: self.published,

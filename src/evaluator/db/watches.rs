@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use hashlink::LinkedHashMap;
+use sterna_core::evaluation::WatchTableId;
 
 use crate::db::Notifier;
 use crate::sizes::Share;
 
-/// The leader is not told when a client stops watching. Beyond this size, the oldest watched keys count as changed.
+/// The leader is not told when a client stops watching. Beyond this size, it forgets the oldest watched keys.
 const BYTES_MAX: usize = 16 << 20;
 /// What a key costs in memory besides its name, in bytes.
 const KEY_BYTES: usize = 96;
@@ -27,6 +28,10 @@ pub(crate) struct Watches {
     /// The undo log of the current round.
     replaced: Vec<(Bytes, Option<Watch>)>,
     last_version: u64,
+    /// `None` until the first `WATCH`, and below cluster version 12.
+    id: Option<WatchTableId>,
+    /// A version up to this one may be missing although its key has not changed.
+    forgotten_version: u64,
     /// Keyspace notifications watch all keys.
     pub(crate) notifier: Notifier,
 }
@@ -63,6 +68,21 @@ impl Watches {
         (!has_expired).then_some(watch.version)
     }
 
+    /// The id of this table. If it has none yet, it takes this one.
+    pub(crate) fn id_or(&mut self, new: WatchTableId) -> WatchTableId {
+        *self.id.get_or_insert(new)
+    }
+
+    /// Whether this is the table with that id.
+    pub(crate) fn is(&self, id: WatchTableId) -> bool {
+        self.id == Some(id)
+    }
+
+    /// Whether this table may have dropped a version to save memory.
+    pub(crate) fn may_have_forgotten(&self, version: u64) -> bool {
+        version <= self.forgotten_version
+    }
+
     /// Whether a key is watched, and does not exist.
     pub(crate) fn is_absent(&self, key: &[u8]) -> bool {
         self.keys.get(key).is_some_and(|watch| !watch.exists)
@@ -81,8 +101,9 @@ impl Watches {
     pub(crate) fn commit(&mut self, share: Share) {
         self.replaced.clear();
         while self.bytes > share.limit(BYTES_MAX)
-            && let Some((key, _)) = self.keys.pop_front()
+            && let Some((key, watch)) = self.keys.pop_front()
         {
+            self.forgotten_version = self.forgotten_version.max(watch.version);
             self.bytes -= key.len() + KEY_BYTES;
         }
     }
@@ -94,7 +115,7 @@ impl Watches {
         }
     }
 
-    /// Counts all keys as changed.
+    /// Forgets all keys.
     pub(crate) fn clear(&mut self) {
         *self = Self {
             last_version: self.last_version,

@@ -79,6 +79,11 @@ impl ColdTasks {
             if has_place {
                 let result = Evaluated::Deferred(Awaited::Prefetch(task.number));
                 evaluation.results.insert(task.index, result);
+
+                let later = evaluation.unchanged.iter_mut();
+                later
+                    .filter(|it| **it >= task.index)
+                    .for_each(|it| *it += 1);
             }
             has_place
         });
@@ -108,6 +113,9 @@ fn named_records(partition: PartitionId, task: &Task, notifies: bool) -> Vec<Pre
     match task {
         Task::Commands {
             batch, since: None, ..
+        }
+        | Task::LoggedCommands {
+            batch, since: None, ..
         } => {
             let records = batch.statements.iter().flat_map(|statement| {
                 statement.commands.iter().flat_map(move |command| {
@@ -129,7 +137,11 @@ fn named_records(partition: PartitionId, task: &Task, notifies: bool) -> Vec<Pre
             let items = actions.iter().map(|it| it.key.record(&it.table));
             items.map(|key| Prefetch::whole(partition, key)).collect()
         }
-        Task::Commands { .. } | Task::Legacy(_) | Task::Key(_) | Task::Table(_) => Vec::new(),
+        Task::Commands { .. }
+        | Task::LoggedCommands { .. }
+        | Task::Legacy(_)
+        | Task::Key(_)
+        | Task::Table(_) => Vec::new(),
     }
 }
 

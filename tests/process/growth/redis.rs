@@ -47,7 +47,8 @@ async fn connections_go_on_after_two_growths() {
     for count in [4, 16] {
         blocked.send("BLPOP jobs 0").unwrap();
         caching.call_raw("GET b");
-        client.ok("WATCH b");
+        // The new partitions lack the change log in which a write after `WATCH` would be.
+        client.ok("WATCH b|SET {b}other 1|DEL {b}other");
         let mut page = client.strings("SCAN 0 MATCH k* COUNT 100");
         cluster.succeed(
             "us-1",
@@ -56,7 +57,7 @@ async fn connections_go_on_after_two_growths() {
 
         assert_eq!(
             client.call_brief("MULTI|SET b 2|EXEC|RENAME b a|HLEN large"),
-            "OK|QUEUED|nil|CROSSSLOT|10000"
+            "OK|QUEUED|EXECABORT|CROSSSLOT|10000"
         );
         assert_has(
             &client.call("INFO server"),

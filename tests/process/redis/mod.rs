@@ -3,6 +3,7 @@
 mod after_a_cut;
 mod causal;
 mod contention;
+mod failover;
 mod field_deadlines;
 mod hang_ups;
 mod key_life;

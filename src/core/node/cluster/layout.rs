@@ -268,6 +268,7 @@ impl Layout {
             | Operation::InspectFrom(index, ..)
             | Operation::StopWaiting(index, _)
             | Operation::Trace(index, _)
+            | Operation::OutcomeQuery(index, _)
             | Operation::TableRead(index, _)
             | Operation::Growth(index, _)
             | Operation::Purge(index, _)

@@ -150,18 +150,25 @@ impl SeenFences {
     /// Fences an attempt off on the leader of this term. Returns whether it has certainly not run. `ended` is the term before that of the
     /// last applied entry.
     pub(crate) fn rule_out(&mut self, attempt: Attempt, ended: Option<EndedTerm>) -> bool {
-        let Attempt { mut fence, sent } = attempt;
+        let Attempt { fence, sent } = attempt;
         if fence.term != self.term {
             // After a longer gap, the group may have lost its data and begun again.
             let ended = ended.filter(|it| it.term == fence.term);
             return ended.is_some_and(|it| it.clock < sent);
         }
 
+        let is_fenced_off = self.fence_off(fence);
+        let sender = self.senders.get(&fence.node);
+        is_fenced_off && sender.is_some_and(|it| it.sent_earlier < Some(sent))
+    }
+
+    /// Refuses a fence of this term from now on. Returns false if it cannot, because it knows another process of that node.
+    pub(crate) fn fence_off(&mut self, mut fence: Fence) -> bool {
         fence.generation = fence.generation.saturating_add(1);
         self.raise(fence);
 
         let sender = self.senders.get(&fence.node);
-        sender.is_some_and(|it| it.process == fence.process && it.sent_earlier < Some(sent))
+        sender.is_some_and(|it| it.process == fence.process)
     }
 }
 

@@ -42,6 +42,7 @@ use log::compaction::LogCompaction;
 use log::disk_order::{AfterSync, DiskOrder};
 use log::marks::LogMarks;
 use log::positions::MemberPositions;
+use log::replies::ReplyIndex;
 use log::retention::SizeEstimate;
 use proposed::{ProposedWrites, Rounds};
 use queries::{Queries, QueryPurpose};
@@ -90,6 +91,7 @@ pub(super) struct Replica {
     disk: DiskOrder,
     log_compaction: LogCompaction,
     log_marks: LogMarks,
+    reply_index: ReplyIndex,
     archive: Archive,
     positions: MemberPositions,
     /// What this replica last told the other members.
@@ -138,6 +140,7 @@ impl Replica {
             is_uninitialized: saved.as_ref().is_none_or(has_nothing),
             given_to_applier: applied.state.last_applied.index,
             apply_delay: ApplyDelay::default(),
+            reply_index: ReplyIndex::after(&applied.state),
             applied,
             recovered: saved.as_ref().map_or(0, last_index),
             disk: DiskOrder::new(
@@ -260,6 +263,7 @@ impl Replica {
             partition: self.partition,
             raft: self.raft.as_mut()?,
             applied: &self.applied,
+            reply_index: &self.reply_index,
             readiness: &mut self.readiness,
             is_numbering_in_doubt: &mut self.is_numbering_in_doubt,
             proposed: &mut self.proposed,
@@ -666,6 +670,8 @@ impl Replica {
         }
 
         applied.ended_term = applied.ended_term.or(self.applied.ended_term);
+        let log_start = self.raft.as_ref().map_or(0, |raft| raft.log_start().index);
+        self.reply_index.on_applied(&applied, log_start);
 
         let since = self.revealing_since.unwrap_or(step.clocks.time);
         self.revealing_since = applied.state.staging.is_revealing().then_some(since);

@@ -6,7 +6,9 @@ use crate::evaluation::{CommandBatch, KeyRequest, Task, TaskOutcome, TrackingHin
 use crate::model::time::micros;
 use crate::node::cluster::{Layout, METADATA};
 use crate::node::context::NodeConfig;
-use crate::node::protocol::{Answer, ClientStatus, Fence, Message, Output, ReadClaim, RequestId};
+use crate::node::protocol::{
+    Answer, Attempt, ClientStatus, Fence, Message, Output, ReadClaim, RequestId,
+};
 use crate::node::status::{EntryTimes, WriteTimes};
 use crate::node::timing::{FAILOVER_TIME_MIN, PAUSED_AFTER};
 use crate::request::{Operation, Outcome, Refusal, Request, Unavailable};
@@ -30,6 +32,8 @@ pub(crate) enum Outlook {
     Held,
     /// No leader is known to have it. The disks add this time to a failover.
     Leaderless(Duration),
+    /// Like `Leaderless`, but it may have run, and the log will tell its outcome once there is a leader.
+    InDoubt(Duration),
 }
 
 /// Who gets the answer to a request.
@@ -112,11 +116,30 @@ impl Pending {
     /// How the request's effects are reported to clients that cache keys.
     pub(crate) fn tracking_hints(&self) -> TrackingHints {
         if let Operation::Task(_, task) = &self.request.operation
-            && let Task::Commands { hints, .. } = **task
+            && let Task::Commands { hints, .. } | Task::LoggedCommands { hints, .. } = **task
         {
             return hints;
         }
         TrackingHints::default()
+    }
+
+    /// What identifies this attempt of the request, if it can be traced.
+    pub(crate) fn attempt(&self) -> Option<Attempt> {
+        Some(Attempt {
+            fence: self.fence?,
+            sent: self.sent?,
+        })
+    }
+
+    /// How long after its timeout the request may stay in doubt. Only the client's node waits, because only it can ask for the outcome.
+    fn patience(&self) -> Duration {
+        if let (ReplyTo::Client(_), Operation::Task(_, task)) =
+            (self.reply_to, &self.request.operation)
+            && let Task::LoggedCommands { patience, .. } = **task
+        {
+            return patience;
+        }
+        Duration::ZERO
     }
 
     /// Whether the request may have an effect.
@@ -159,6 +182,7 @@ impl Pending {
             session.is_empty() && (is_parent || regions.is_empty())
         } else {
             matches!(operation, Operation::Growth(..))
+                || is_parent && matches!(operation, Operation::OutcomeQuery(..))
                 || is_parent && self.ends_transaction(has_transactions)
         };
         (!passes).then_some(Outcome::Unavailable(Unavailable::Growing))
@@ -173,6 +197,7 @@ impl Pending {
     /// - A blocking command has none while it is held. It must not take an element long after its client may have left.
     /// - Without a leader, it has the time of one failover. That counts from the first doubt, since it may have used up its timeout
     ///   at the last leader.
+    /// - A pop that may have run waits much longer for its reply, because giving it up would lose its element.
     pub(crate) fn deadline(&self, outlook: Outlook) -> Time {
         match outlook {
             Outlook::Held if self.request.operation.may_wait() => self.timeout_at,
@@ -183,6 +208,11 @@ impl Pending {
                 let elected_at = self.doubted_at.map(|at| at.after(FAILOVER_TIME_MIN));
                 let end = self.timeout_at.max(elected_at.unwrap_or_default());
                 end.after(failover_delay).min(self.deadline(Outlook::Held))
+            }
+            Outlook::InDoubt(failover_delay) => {
+                let usual = self.deadline(Outlook::Leaderless(failover_delay));
+                let patient = self.timeout_at.after(self.patience());
+                usual.max(patient.min(self.deadline(Outlook::Served)))
             }
         }
     }

@@ -56,6 +56,8 @@ pub(crate) struct Forwarded {
     pub(crate) hop: Hop,
     pub(crate) effect: Effect,
     pub(crate) doubt: Option<Doubt>,
+    /// When its outcome query is repeated. `None` unless this node is asking for a logged reply.
+    pub(crate) query_again_at: Option<Time>,
 }
 
 /// What the node to which a request is forwarded does with it, if it cannot serve it.

@@ -128,9 +128,11 @@ impl Requests {
                 RequestStage::Forwarded(forwarded) if forwarded.doubt.is_none() => {
                     return Some(answer_deadline(pending, &forwarded, now, context));
                 }
-                RequestStage::Unsent | RequestStage::Forwarded(_) | RequestStage::Proposed(..) => {
-                    leaderless
+                RequestStage::Forwarded(forwarded) if forwarded.query_again_at.is_some() => {
+                    Outlook::InDoubt(context.failover_delay())
                 }
+                RequestStage::Proposed(..) => Outlook::InDoubt(context.failover_delay()),
+                RequestStage::Unsent | RequestStage::Forwarded(_) => leaderless,
             };
             Some(pending.deadline(outlook))
         };
@@ -261,6 +263,7 @@ impl Requests {
             hop,
             effect,
             doubt: None,
+            query_again_at: None,
         };
         self.forwards += 1;
         self.insert(pending, RequestStage::Forwarded(forwarded));

@@ -420,9 +420,12 @@ impl Node {
 
         // UNKNOWN from a relay may only mean that the relay has lost touch with the leader. The write may still be on its way, so it
         // must be fenced off, and a trace may show that it has not run. UNKNOWN from the leader itself means that the write is in the
-        // log. A fence could not stop it there, and would make the leader refuse all queued requests of this node.
+        // log. A fence could not stop it there, and would make the leader refuse all queued requests of this node. That price is only
+        // worth a logged reply, which the next leader may have.
         let is_trace = matches!(pending.reply_to, ReplyTo::Trace(_));
-        if forwarded.hop == Hop::Relay && answer == Answer::Done(Outcome::Unknown) && !is_trace {
+        let may_find_out =
+            forwarded.hop == Hop::Relay || pending.request.operation.has_logged_reply();
+        if may_find_out && answer == Answer::Done(Outcome::Unknown) && !is_trace {
             return self.on_doubt(clocks, ticket, Doubt::Gone);
         }
 
@@ -532,6 +535,7 @@ impl Node {
             let is_for_successor = matches!(stage, RequestStage::Queued(Reason::Successor));
             !(is_for_successor && replica.is_some_and(Replica::awaits_successor))
         });
+        self.repeat_outcome_queries(clocks);
         self.route_returned(clocks);
     }
 }

@@ -5,31 +5,17 @@ use std::sync::Arc;
 
 use sterna_consensus::{Entry, LogIndex, Payload, Position, Saved, Term};
 
-use crate::model::codec;
-use crate::model::codec::CodingError;
 use crate::model::store::{ColumnFamily, Disk, Memory, Read, Store, StoreError};
 use crate::replicate::LocalState;
+use crate::request::attempt::AttemptId;
 use crate::state::growth::Journal;
 use crate::state::tables::ShortStream;
 use crate::state::{
-    Command, Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine,
-    SweepProgress,
+    Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
 };
 use crate::{ArchiveOp, PartitionId, Timestamp, Wall};
 
-/// The version of the encoding of commands.
-const COMMAND_VERSION: u8 = 1;
-
-/// Encodes a command, as it is stored and sent.
-pub fn encode(command: &Command) -> bytes::Bytes {
-    let mut encoded = bytes::BytesMut::with_capacity(command.size_hint());
-    codec::encode_into(COMMAND_VERSION, command, &mut encoded);
-    encoded.freeze()
-}
-
-pub(crate) fn decode(encoded: &[u8]) -> Result<Command, CodingError> {
-    codec::decode_stored(COMMAND_VERSION, encoded)
-}
+use super::entry::{decode, decode_with_replies};
 
 /// A task for the writer.
 #[derive(Clone, Debug)]
@@ -132,6 +118,8 @@ pub struct Applied {
     pub journal: Journal,
     /// The last term that these entries have ended. The replica keeps an earlier one until there is another.
     pub ended_term: Option<EndedTerm>,
+    /// The attempts whose replies these entries have, each with the index of its entry.
+    pub(crate) logged_attempts: Vec<(AttemptId, LogIndex)>,
     /// The result of each command.
     pub replies: Vec<(Position, Reply)>,
 }
@@ -158,6 +146,7 @@ impl Applied {
             short_stream: None,
             journal: Journal::default(),
             ended_term: None,
+            logged_attempts: Vec::new(),
             replies: Vec::new(),
         }
     }
@@ -187,6 +176,7 @@ impl Applied {
             short_stream: machine.short_stream().cloned(),
             journal: machine.journal(),
             ended_term: None,
+            logged_attempts: Vec::new(),
             replies,
         }
     }
@@ -267,6 +257,7 @@ impl Applier {
     ) -> Result<Vec<Applied>, StoreError> {
         let mut applied: BTreeMap<PartitionId, Vec<(Position, Reply)>> = BTreeMap::new();
         let mut ended_terms = BTreeMap::new();
+        let mut logged_attempts = BTreeMap::<PartitionId, Vec<_>>::new();
         for op in ops {
             match op {
                 StoreOp::Apply(partition, first, entries) => {
@@ -290,10 +281,15 @@ impl Applier {
                             index,
                         };
                         if let Payload::Command(encoded) = &entry.payload {
-                            let command = decode(encoded).map_err(|cause| StoreError::Newer {
+                            let newer = |cause| StoreError::Newer {
                                 what: format!("log entry {index} of {partition}"),
                                 cause,
-                            })?;
+                            };
+                            let (command, logged) = decode_with_replies(encoded).map_err(newer)?;
+                            for reply in logged {
+                                let attempts = logged_attempts.entry(partition).or_default();
+                                attempts.push((reply.attempt, index));
+                            }
                             replies.push((at, machine.apply(at, &command, store)?));
                         } else {
                             machine.skip(at);
@@ -330,6 +326,7 @@ impl Applier {
                     .extend(machine.is_converting().then_some(partition));
                 done.push(Applied {
                     ended_term: ended_terms.remove(&partition),
+                    logged_attempts: logged_attempts.remove(&partition).unwrap_or_default(),
                     ..Applied::of(partition, machine, replies)
                 });
             }

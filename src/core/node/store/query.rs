@@ -237,6 +237,7 @@ fn client(
         | Operation::Evaluate(_)
         | Operation::StopWaiting(..)
         | Operation::Trace(..)
+        | Operation::OutcomeQuery(..)
         | Operation::Task(..) => {
             return Ok(QueryAnswer::Client(Outcome::Unavailable(
                 Unavailable::NoLeader,

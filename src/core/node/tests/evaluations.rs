@@ -8,14 +8,14 @@ use crate::evaluation::{
 };
 use crate::node::requests::SEND_AGAIN;
 
-const TASKS: PartitionId = PartitionId {
+pub(super) const TASKS: PartitionId = PartitionId {
     index: PartitionId::ONLY,
     ..PARTITION
 };
 /// The counter to which command batches add, and the key for which they wait.
 const KEY: Bytes = Bytes::from_static(b"n");
 const REPLY: TaskOutcome = TaskOutcome::Resp(Bytes::from_static(b"+OK\r\n"));
-const DONE: Outcome = Outcome::Evaluated(REPLY);
+pub(super) const DONE: Outcome = Outcome::Evaluated(REPLY);
 const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 
 /// Starts nodes with a keyspace for command batches. The first of each region leads.
@@ -33,7 +33,7 @@ pub(super) fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
     cluster
 }
 
-fn batch() -> CommandBatch {
+pub(super) fn batch() -> CommandBatch {
     let statement = Statement {
         database: 0,
         watched: None,

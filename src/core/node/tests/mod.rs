@@ -19,6 +19,7 @@ mod limits;
 mod logs;
 mod lost;
 mod missing_state;
+mod outcomes;
 mod overload;
 mod pauses;
 mod pubsub;

@@ -7,6 +7,7 @@ mod eviction;
 mod jobs;
 mod key_request;
 mod reply;
+mod watched;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ pub use eviction::{EvictionReport, EvictionWork, Victim, WriteBudget};
 pub use jobs::{Awaited, Job, Jobs};
 pub use key_request::{KeyAnswer, KeyError, KeyRequest, KeyWrite};
 pub use reply::Reply;
+pub use watched::{WatchPoint, WatchTableId, WatchedKey};
 
 /// The most bytes that a command, a transaction or a script may change. Its log entry must fit into a message.
 pub const EFFECTS_BYTES_MAX: usize = 12 << 20;
@@ -61,6 +63,19 @@ pub enum Task {
     Key(KeyRequest),
     /// A change of tables. It gets [`TaskOutcome::Table`]. Since cluster version 8.
     Table(TableTask),
+    /// [`Task::Commands`] whose replies may be the only copy of what they remove. If another node has forwarded them, the log entry with
+    /// their effects also has their replies, so that these outlast the leader. Since cluster version 12.
+    LoggedCommands {
+        /// The command batch.
+        batch: CommandBatch,
+        /// As in [`Task::Commands`].
+        since: Option<Wall>,
+        /// As in [`Task::Commands`].
+        hints: TrackingHints,
+        /// How long after its timeout the client's node still waits, if the batch may have run and no leader answers. It is not sent.
+        #[serde(skip)]
+        patience: Duration,
+    },
 }
 
 impl Task {
@@ -111,8 +126,9 @@ pub struct CommandBatch {
 pub struct Statement {
     /// The number of the database.
     pub database: u8,
-    /// For a transaction: the keys that must not have changed, with their versions.
-    pub watched: Option<Vec<(Bytes, u64)>>,
+    /// For a transaction: the keys that must not have changed.
+    #[serde(with = "watched")]
+    pub watched: Option<Vec<WatchedKey>>,
     /// The commands with their arguments. Without a transaction there is one.
     pub commands: Vec<Vec<Bytes>>,
 }
@@ -241,6 +257,8 @@ impl RoundOutcome {
 pub struct Evaluation {
     /// The results of the first tasks, in order. The remaining tasks were not evaluated.
     pub results: Vec<Evaluated>,
+    /// The indices of the [`Task::LoggedCommands`] that have changed nothing. They may run again, so their replies need not be logged.
+    pub unchanged: Vec<usize>,
     /// What the command batches change.
     pub writes: Vec<Write>,
     /// The changed keys that can serve blocked clients, each with the number of its new elements.

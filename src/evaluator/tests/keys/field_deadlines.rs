@@ -215,8 +215,8 @@ fn a_hash_that_always_has_unapplied_writes_is_swept() {
 fn watch_notices_the_expiry_of_a_field_that_was_never_read() {
     let first = region_with("HSET k a 1 b 2 c 3 d 4 e 5 z 6|HEXPIRE k 10 FIELDS 1 z");
     let mut region = first.replica(Sizes::TINY);
-    let version = region.run(NOW, "WATCH k").parse().unwrap();
-    let exec = transaction(vec![("\0k".into(), version)], Vec::new());
+    let key = region.watch(NOW, "k");
+    let exec = transaction(vec![key], Vec::new());
 
     assert_eq!(region.finish(NOW + 9 * SECOND, &exec), "*0\r\n");
     assert_eq!(region.finish(NOW + 10 * SECOND, &exec), "*-1\r\n");

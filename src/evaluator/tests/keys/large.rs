@@ -198,9 +198,9 @@ fn only_a_change_makes_a_watch_fail() {
         let now = regions.now;
         regions.a.run(now, "SET a 1 PX 1000");
         regions.exchange();
-        let version = regions.a.run(now, "WATCH a").parse().unwrap();
+        let key = regions.a.watch(now, "a");
         between(&mut regions);
-        let exec = transaction(vec![("\0a".into(), version)], vec![words("PING")]);
+        let exec = transaction(vec![key], vec![words("PING")]);
         shown("", &regions.a.finish(regions.now, &exec)) == "PONG"
     };
     assert!(succeeds(&|regions| {
@@ -402,12 +402,12 @@ fn a_flush_is_no_change_of_a_watched_key_that_was_deleted() {
     let mut region = Region::new("us-east", Sizes::TINY);
     region.run(NOW, "RPUSH gone a b c d e");
     region.run(NOW, "DEL gone");
-    let version = region.run(NOW, "WATCH gone").parse().unwrap();
+    let key = region.watch(NOW, "gone");
     for number in 0..20 {
         region.run(NOW, &format!("SET k{number} value"));
     }
     region.run(NOW, "FLUSHALL");
-    let exec = transaction(vec![("\0gone".into(), version)], vec![words("PING")]);
+    let exec = transaction(vec![key], vec![words("PING")]);
     assert_eq!(shown("", &region.finish(NOW, &exec)), "PONG");
 }
 

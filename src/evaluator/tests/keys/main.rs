@@ -25,3 +25,4 @@ mod removals;
 mod rewinds;
 mod score_conditions;
 mod selections;
+mod watches;

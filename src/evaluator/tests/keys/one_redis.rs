@@ -200,8 +200,8 @@ fn only_blind_additions_outlive_an_invalidation() {
     assert_eq!(found, "y");
 
     let found = after_invalidation(|region, now| {
-        let version = region.run(now, "WATCH k").parse().unwrap();
-        let watched = transaction(vec![("\0k".into(), version)], vec![words("SADD k y")]);
+        let key = region.watch(now, "k");
+        let watched = transaction(vec![key], vec![words("SADD k y")]);
         assert_eq!(region.finish(now, &watched), "*1\r\n:1\r\n");
     });
     assert_eq!(found, "(empty array)");

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, EvictionWork, Job,
-    KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome,
+    KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome, WatchedKey,
 };
 use sterna_core::node::{Applier, Harm, RecentClaims, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{
@@ -453,6 +453,12 @@ impl Region {
         panic!("{batch:?} is deferred again and again");
     }
 
+    /// Watches a key of database 0.
+    pub(crate) fn watch(&mut self, now: u64, key: &str) -> WatchedKey {
+        let replies = self.finish(now, &batch(0, &format!("WATCH {key}")));
+        watched_key(key, replies)
+    }
+
     /// Compares the counts of `INFO keyspace` with the keys that a listing finds.
     pub(crate) fn check_counts(&mut self, now: u64) {
         let form = std::mem::replace(&mut self.form, |_| Task::Key(KeyRequest::Count(Token(0))));
@@ -563,12 +569,21 @@ pub(crate) fn pipeline(commands: impl IntoIterator<Item = Vec<Bytes>>) -> Comman
     }))
 }
 
-pub(crate) fn transaction(watched: Vec<(Bytes, u64)>, commands: Vec<Vec<Bytes>>) -> CommandBatch {
+pub(crate) fn transaction(watched: Vec<WatchedKey>, commands: Vec<Vec<Bytes>>) -> CommandBatch {
     batch_of([Statement {
         database: 0,
         watched: Some(watched),
         commands,
     }])
+}
+
+/// Reads the reply to `WATCH` with one key of database 0.
+pub(crate) fn watched_key(key: &str, mut reply: Bytes) -> WatchedKey {
+    let Some(sterna_evaluator::Reply::Array(versions)) = sterna_wire::resp::decode(&mut reply)
+    else {
+        panic!("WATCH has failed");
+    };
+    WatchedKey::from_reply(0, key.as_bytes(), &versions[0]).unwrap()
 }
 
 /// A reply as the manual has it.

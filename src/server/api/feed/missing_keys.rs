@@ -8,7 +8,7 @@ use std::mem;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::evaluation::{CommandBatch, EFFECTS_BYTES_MAX, Reply, Statement};
+use sterna_core::evaluation::{CommandBatch, EFFECTS_BYTES_MAX, Reply, Statement, WatchedKey};
 use sterna_core::state::KeyType;
 use sterna_evaluator::commands_of;
 use sterna_placement::MergePolicy;
@@ -165,9 +165,9 @@ impl<N: NodeHandle> Api<N> {
         let mut transactions = Vec::new();
         let mut owners = Vec::new();
         for (mut creation, [watched, exists]) in creations.into_iter().zip(checked.as_chunks().0) {
-            match version_if_missing(watched, exists) {
-                Ok(version) => {
-                    transactions.push(creation.transaction(version));
+            match watched_if_missing(&creation, watched, exists) {
+                Ok(watched) => {
+                    transactions.push(creation.transaction(watched));
                     owners.push(creation.indices);
                 }
                 Err(error) => outcomes.push((creation.indices, Err(error))),
@@ -215,11 +215,15 @@ impl Creation {
         })
     }
 
-    fn transaction(&mut self, version: u64) -> Statement {
-        let watched = [&[self.database], &self.key[..]].concat();
+    fn transaction(&mut self, watched: WatchedKey) -> Statement {
+        // Without its point, the transaction gets nil from a new leader, and never an error. The next attempt then decides.
+        let watched = WatchedKey {
+            point: None,
+            ..watched
+        };
         Statement {
             database: self.database,
-            watched: Some(vec![(watched.into(), version)]),
+            watched: Some(vec![watched]),
             commands: mem::take(&mut self.commands),
         }
     }
@@ -271,11 +275,12 @@ fn type_of(content: &Content) -> KeyType {
     }
 }
 
-/// The version that `WATCH` has returned, unless the key exists.
-fn version_if_missing(
+/// What `WATCH` has returned, unless the key exists.
+fn watched_if_missing(
+    creation: &Creation,
     watched: &Result<Reply, Error>,
     exists: &Result<Reply, Error>,
-) -> Result<u64, Error> {
+) -> Result<WatchedKey, Error> {
     let watched = watched.clone()?;
     let exists = exists.clone()?;
     check_reply(&watched)?;
@@ -286,9 +291,10 @@ fn version_if_missing(
         return Err(Error::new(ErrorKind::ConditionFailed, message));
     }
     if let Reply::Array(versions) = watched
-        && let [Reply::Integer(version)] = versions[..]
+        && let [version] = versions.as_slice()
+        && let Some(watched) = WatchedKey::from_reply(creation.database, &creation.key, version)
     {
-        return Ok(version.unsigned_abs());
+        return Ok(watched);
     }
     Err(Error::wrong_answer())
 }

@@ -1,7 +1,7 @@
 //! Conditional edits. The leader compares and writes in one step: in a script for a Redis key, and otherwise in the state machine.
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CommandBatch, Reply, Statement};
+use sterna_core::evaluation::{CommandBatch, Reply, Statement, WatchedKey};
 use sterna_core::state::Edit;
 use sterna_core::{Data, Duration, Element, Feature, Operation, Outcome, WriteOp};
 use sterna_evaluator::{DATABASES, stored_key};
@@ -100,10 +100,10 @@ impl<N: NodeHandle> Api<N> {
         };
         if found.hash == Some(etag(edit)?)
             && let Reply::Array(versions) = versions
-            && let [Reply::Integer(version)] = versions[..]
+            && let [version] = versions.as_slice()
+            && let Some(watched) = WatchedKey::from_reply(edit.database, key, version)
         {
-            let name = [&[edit.database], &key[..]].concat().into();
-            let watched = Some(vec![(name, version.unsigned_abs())]);
+            let watched = Some(vec![watched]);
             return self.run_edit(edit, command("DEL"), watched, request).await;
         }
         Ok(Reply::Null)
@@ -113,7 +113,7 @@ impl<N: NodeHandle> Api<N> {
         &self,
         edit: &KeyEdit,
         command: Vec<Bytes>,
-        watched: Option<Vec<(Bytes, u64)>>,
+        watched: Option<Vec<WatchedKey>>,
         request: &RequestContext<'_>,
     ) -> Result<Reply, Error> {
         let statement = Statement {
@@ -135,7 +135,8 @@ impl<N: NodeHandle> Api<N> {
                     let text = String::from_utf8_lossy(&text);
                     let cause = text.split(" script: ").next().unwrap_or_default();
                     let (kind, why) = match cause.split_once(' ').unwrap_or(("", cause)) {
-                        ("OOM", why) => (ErrorKind::Unavailable, why),
+                        // After `EXECABORT`, a new leader could not tell whether the key had changed.
+                        ("OOM" | "EXECABORT", why) => (ErrorKind::Unavailable, why),
                         (_, why) => (ErrorKind::Unsupported, why),
                     };
                     return Err(Error::new(kind, format!("nothing was written: {why}")));

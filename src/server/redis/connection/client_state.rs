@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{CommandBatch, Statement};
+use sterna_core::evaluation::{CommandBatch, Statement, WatchedKey};
 use sterna_core::node::View;
 use sterna_core::{Feature, Session};
 use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, block_timeout};
@@ -48,8 +48,7 @@ pub(crate) struct ClientState {
     pub(crate) protocol: u8,
     pub(crate) database: u8,
     transaction: Option<Transaction>,
-    /// The watched keys, each prefixed with its database number, and their versions.
-    watched: Vec<(Bytes, u64)>,
+    watched: Vec<WatchedKey>,
     watched_bytes: usize,
     pub(crate) reply_mode: ReplyMode,
     pub(crate) subscriber: Option<Subscriber>,
@@ -495,10 +494,9 @@ impl ClientState {
             return;
         };
         for (key, version) in keys.iter().zip(versions) {
-            if let Reply::Integer(version) = version {
-                let name = [&[self.database], &key[..]].concat();
-                self.watched_bytes += name.len() + size_of::<Bytes>();
-                self.watched.push((name.into(), version.cast_unsigned()));
+            if let Some(watched) = WatchedKey::from_reply(self.database, key, version) {
+                self.watched_bytes += watched.size();
+                self.watched.push(watched);
             }
         }
         *reply = Reply::OK;

@@ -30,24 +30,16 @@ class WorkerSettings:
     queue_name = QUEUE
 
 
-async def enqueue(redis, *arguments, **options):
-    """arq takes a failed EXEC for a job that exists already. But EXEC also fails after a change of the leader."""
-    for _ in range(5):
-        if job := await redis.enqueue_job(*arguments, **options):
-            return job
-    raise AssertionError("the job was not queued")
-
-
 async def main():
     redis = await create_pool(WorkerSettings.redis_settings, default_queue_name=QUEUE)
-    once = await enqueue(redis, "add", 4, 4, _job_id=f"{QUEUE}-once")
+    once = await redis.enqueue_job("add", 4, 4, _job_id=f"{QUEUE}-once")
     assert await redis.enqueue_job("add", 4, 4, _job_id=f"{QUEUE}-once") is None
     with worker("arq", "arq_test.WorkerSettings"):
         assert await once.result(timeout=60) == 8
-        assert await (await enqueue(redis, "succeed_at_third_try")).result(timeout=30) == 3
-        assert await (await enqueue(redis, "add", 1, 1, _defer_by=1)).result(timeout=30) == 2
+        assert await (await redis.enqueue_job("succeed_at_third_try")).result(timeout=30) == 3
+        assert await (await redis.enqueue_job("add", 1, 1, _defer_by=1)).result(timeout=30) == 2
         try:
-            await (await enqueue(redis, "divide", 1, 0)).result(timeout=30)
+            await (await redis.enqueue_job("divide", 1, 0)).result(timeout=30)
             raise AssertionError("the error did not arrive")
         except ZeroDivisionError:
             pass

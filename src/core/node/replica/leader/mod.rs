@@ -13,6 +13,7 @@ mod evaluation;
 mod eviction;
 mod growth;
 mod handicap;
+mod outcomes;
 mod reads;
 mod regions;
 mod removals;
@@ -33,6 +34,7 @@ use crate::replicate::Replicator;
 use crate::state::{Command, Reply, State};
 use crate::{NodeId, PartitionId, RegionId, Timestamp, Wall};
 
+use super::log::replies::ReplyIndex;
 use super::proposed::{ProposedWrites, Rounds};
 use super::queries::Queries;
 use super::readiness::Readiness;
@@ -87,6 +89,7 @@ pub(crate) struct Leading<'a> {
     pub(super) partition: PartitionId,
     pub(super) raft: &'a mut Raft,
     pub(super) applied: &'a Applied,
+    pub(super) reply_index: &'a ReplyIndex,
     pub(super) readiness: &'a mut Readiness,
     pub(super) is_numbering_in_doubt: &'a mut bool,
     pub(super) proposed: &'a mut ProposedWrites,

@@ -3,13 +3,14 @@
 use sterna_consensus::{LogIndex, PendingRead, Raft, ReadState};
 
 use crate::node::cluster::replica_id;
-use crate::node::protocol::{Attempt, ReadClaim};
-use crate::node::requests::{Pending, Reason, ReplyTo, SEND_AGAIN, Ticket};
+use crate::node::protocol::ReadClaim;
+use crate::node::requests::{Pending, Reason, ReplyTo, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::encode;
 use crate::{Command, Feature, Operation, Outcome, PartitionId, Timestamp, Wall};
 
 use super::Leading;
+use super::outcomes::send_verdict;
 
 /// Starts a read that heartbeats confirm. `None` if the replica does not lead.
 pub(super) fn confirm_by_round(
@@ -58,6 +59,8 @@ pub(super) struct Read {
     after: LogIndex,
     /// And until the partition has closed this timestamp.
     closed: Timestamp,
+    /// And until the evaluation rounds up to this number are over.
+    after_round: u64,
     /// Values that had expired by then are hidden.
     started_at: Wall,
 }
@@ -71,6 +74,15 @@ impl Leading<'_> {
         step: &mut StepContext<'_>,
     ) -> Option<Pending> {
         let started_at = Wall(step.timestamp().micros);
+
+        let mut after_round = 0;
+        if let Operation::OutcomeQuery(_, attempt) = &pending.request.operation {
+            let Some(last_round) = self.fence_off(**attempt) else {
+                send_verdict(pending, Outcome::Unknown, step);
+                return None;
+            };
+            after_round = last_round;
+        }
 
         // For other operations, such as a growth, the leader itself may need the confirmation.
         let is_plain = matches!(
@@ -95,6 +107,7 @@ impl Leading<'_> {
             after,
             started_at,
             closed,
+            after_round,
             ticket: step.services.requests.queue(pending, Reason::Turn),
         });
         None
@@ -108,10 +121,11 @@ impl Leading<'_> {
         self.raise_closed_timestamp(wanted, step);
 
         let state = &self.applied.state;
+        let open_round = self.rounds.running.front().map_or(u64::MAX, |it| it.number);
         let is_ready = |read: &mut Read| {
             let index = state.last_applied.index;
             let is_confirmed = matches!(self.raft.read_state(&read.id), ReadState::ReadAt(needed) if needed.max(read.after) <= index);
-            is_confirmed && read.closed <= state.closed_timestamp
+            is_confirmed && read.closed <= state.closed_timestamp && read.after_round < open_round
         };
         for read in Vec::from_iter(self.leader.reads.extract_if(.., is_ready)) {
             let pending = step.services.requests.take(read.ticket);
@@ -151,27 +165,13 @@ impl Leading<'_> {
             waits.reply_when_replicated(needed, regions, outcome, ticket);
         } else if let Operation::Trace(_, attempt) = &pending.request.operation {
             self.answer_trace(**attempt, pending, step);
+        } else if let Operation::OutcomeQuery(_, attempt) = &pending.request.operation {
+            self.answer_outcome_query(**attempt, pending, step);
         } else if let Operation::AwaitChanges(..) = pending.request.operation {
             let outcome = Outcome::Replicated(state.coverage.applied.clone());
             pending.reply(outcome, &mut step.services.outputs);
         } else {
             self.queries.read(at, pending, step);
-        }
-    }
-
-    fn answer_trace(&mut self, attempt: Attempt, pending: Pending, step: &mut StepContext<'_>) {
-        // A recovered log may lack committed entries.
-        let is_log_whole = !step.context.config.recovers_without_quorum;
-        let fences = &mut self.leader.fences;
-        let verdict = if is_log_whole && fences.rule_out(attempt, self.applied.ended_term) {
-            SEND_AGAIN
-        } else {
-            Outcome::Unknown
-        };
-        if let ReplyTo::Trace(write) = pending.reply_to {
-            step.services.verdicts.push((write, verdict));
-        } else {
-            pending.reply(verdict, &mut step.services.outputs);
         }
     }
 }

@@ -22,6 +22,8 @@ struct Queue {
 pub(super) struct Checker {
     /// The possible values of each register, by connection and partition. After a read, no earlier write may take effect.
     registers: BTreeMap<(usize, u16), BTreeSet<Option<i64>>>,
+    /// The connections that have certainly incremented a register since their last `WATCH`.
+    overtaken: BTreeSet<usize>,
     queues: BTreeMap<String, Queue>,
     pub(super) leases: BTreeMap<String, Lease>,
     /// The members of sorted sets that a disk has shown with their second score, and the oldest copy of the keyspace that has.
@@ -59,6 +61,13 @@ impl Checker {
     ) -> SimResult<&'static str> {
         let is_unknown = reply.is_error("UNKNOWN");
         let has_failed = matches!(reply, Reply::Error(_)) && !is_unknown;
+        if matches!(
+            (&command.semantics, reply),
+            (Semantics::Increment(_), Reply::Integer(_))
+        ) {
+            self.overtaken.insert(connection);
+        }
+
         match &command.semantics {
             Semantics::Push(queue, item) if has_failed => {
                 if self.queue(queue).items.remove(item).is_none() {
@@ -108,6 +117,14 @@ impl Checker {
                 if let Some(item) = number(reply) {
                     self.take(queue, item)?;
                     return Ok("delivered items");
+                }
+            }
+            Semantics::Watch(_) => _ = self.overtaken.remove(&connection),
+            Semantics::Exec => {
+                if matches!(reply, Reply::Array(_)) && self.overtaken.contains(&connection) {
+                    return Err(format!(
+                        "a transaction of connection {connection} has run although its watched key had changed"
+                    ));
                 }
             }
             Semantics::Lease(key, op) => {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use sterna_core::evaluation::Statement;
+use sterna_core::evaluation::{Reply, Statement, WatchedKey};
 
 use crate::layout::QUEUES;
 use crate::simulation::Simulation;
@@ -16,6 +16,9 @@ const TRIM: &str =
     "redis.call('RPUSH',KEYS[1],'x');redis.call('LTRIM',KEYS[1],-1,-1);redis.call('SET',KEYS[2],1)";
 /// Does what [`TRIM`] does, but removes each item by itself.
 const REMOVE: &str = "redis.call('LREM',KEYS[1],redis.call('RPUSH',KEYS[1],'x','x')-1,'x');redis.call('SET',KEYS[2],1)";
+
+/// Increments a register. Unlike that of a plain `INCR`, its reply is logged.
+const INCREMENT: &str = "return(redis.call('INCR',KEYS[1]))";
 
 /// A command or transaction, and its meaning for the checker.
 pub(super) struct Command {
@@ -32,6 +35,10 @@ pub(super) enum Semantics {
     Get(u16),
     Push(String, u64),
     Pop(String),
+    /// Watches the register of a partition.
+    Watch(u16),
+    /// A transaction that depends on the last `Watch`.
+    Exec,
     Lease(String, LeaseOp),
     /// Reads the key that clients cache in a partition.
     Cache(u16),
@@ -78,10 +85,21 @@ impl Command {
         self
     }
 
+    /// What the reply to a `WATCH` of one key says about it.
+    pub(super) fn watched_key(&self, reply: &Reply) -> Option<WatchedKey> {
+        let Reply::Array(versions) = reply else {
+            return None;
+        };
+
+        let key = self.statement.commands.first()?.get(1)?;
+        WatchedKey::from_reply(self.statement.database, key, versions.first()?)
+    }
+
     /// Whether a healthy cluster may answer the command with this error.
     pub(super) fn may_be_refused(&self, error: &[u8]) -> bool {
-        matches!(self.semantics, Semantics::Trim)
-            && String::from_utf8_lossy(error).contains("too much at once")
+        let text = String::from_utf8_lossy(error);
+        matches!(self.semantics, Semantics::Trim) && text.contains("too much at once")
+            || matches!(self.semantics, Semantics::Exec) && text.contains("cannot tell")
     }
 }
 
@@ -108,9 +126,14 @@ impl Simulation {
             };
             return (0..count).map(|it| get(it).private(connection)).collect();
         }
+        let state = self.connections.all.get_mut(connection);
+        if let Some((partition, watched)) = state.and_then(|it| it.watched.take()) {
+            return self.draw_exec(connection, partition, watched);
+        }
+
         let partition = self.rng.u16(..count);
         let [list, length, scores] = trimmed_keys(partition, count, connection);
-        match self.rng.u8(0..28) {
+        match self.rng.u8(0..30) {
             0..4 => vec![self.draw_pop(connection, partition)],
             4 => {
                 let all = Semantics::Set((0..count).collect(), None);
@@ -150,10 +173,36 @@ impl Simulation {
                 vec![write(&busy), write(&busy), read, write(&cached)]
             }
             11 => vec![Command::other(&format!("ZREMRANGEBYSCORE {scores} 1 2"))],
+            12..14 => {
+                let text = format!("WATCH {}", key(partition, count, "register"));
+                vec![Command::new(&text, Semantics::Watch(partition)).private(connection)]
+            }
             _ => (0..self.rng.u8(1..7))
                 .map(|_| self.draw_short(connection, count))
                 .collect(),
         }
+    }
+
+    /// A transaction with a watched register. In half of the cases, its own connection changes that first.
+    fn draw_exec(
+        &mut self,
+        connection: usize,
+        partition: u16,
+        watched: WatchedKey,
+    ) -> Vec<Command> {
+        let register = key(partition, self.final_count(QUEUES), "register");
+        let increment = Command::new(&format!("INCR {register}"), Semantics::Increment(partition));
+
+        let mut exec = Command::new("PING|PING", Semantics::Exec);
+        exec.statement.watched = Some(vec![watched]);
+
+        let commands = self
+            .rng
+            .bool()
+            .then_some(increment)
+            .into_iter()
+            .chain([exec]);
+        commands.map(|it| it.private(connection)).collect()
     }
 
     /// The key of a consumer's queue. Only one Raft group pops from each queue.
@@ -165,10 +214,11 @@ impl Simulation {
     fn draw_pop(&mut self, connection: usize, partition: u16) -> Command {
         let queue = self.queue(connection, partition);
         let timeout = self.rng.choice(["0.01", "0.3", "1"]).unwrap_or("1");
-        let text = if self.rng.bool() {
-            format!("BLPOP {queue} {timeout}")
-        } else {
-            format!("BLMOVE {queue} {queue}:taken LEFT RIGHT {timeout}")
+        let text = match self.rng.u8(0..6) {
+            0..2 => format!("BLPOP {queue} {timeout}"),
+            2..4 => format!("BLMOVE {queue} {queue}:taken LEFT RIGHT {timeout}"),
+            4 => format!("LPOP {queue}"),
+            _ => format!("PING|LPOP {queue}"),
         };
         Command::new(&text, Semantics::Pop(queue))
     }
@@ -194,7 +244,11 @@ impl Simulation {
                 let text = format!("MSET {}", Vec::from_iter(pairs).join(" "));
                 private(text, Semantics::Set((0..count).collect(), Some(value)))
             }
-            3..6 => private(format!("INCR {register}"), Semantics::Increment(partition)),
+            3..5 => private(format!("INCR {register}"), Semantics::Increment(partition)),
+            5 => private(
+                format!("EVAL {INCREMENT} 1 {register}"),
+                Semantics::Increment(partition),
+            ),
             6..8 => private(format!("GET {register}"), Semantics::Get(partition)),
             8..10 => {
                 let consumer = self.rng.usize(..super::RANDOM_COUNT);

@@ -8,7 +8,7 @@ mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use sterna_core::evaluation::{Access, CommandBatch, Reply};
+use sterna_core::evaluation::{Access, CommandBatch, Reply, WatchedKey};
 use sterna_core::node::{Changed, Input, Invalidation, RequestId};
 use sterna_core::{
     NodeId, Outcome, PartitionId, Refusal, RegionId, Request, Session, Unavailable, WhenBehind,
@@ -53,6 +53,8 @@ struct Connection {
     pipelines: usize,
     attempts: usize,
     last_reply: Option<Reply>,
+    /// The register that it has watched for its next transaction, with its partition.
+    watched: Option<(u16, WatchedKey)>,
     /// Event numbers by partition: of the last attempt, of the last invalidation of the cached key that reached the node, and of the last
     /// invalidation that was delivered to the client.
     last_attempt: BTreeMap<u16, u64>,
@@ -390,6 +392,9 @@ impl Simulation {
                     > connection.last_attempt.get(&partition)
             {
                 return Err("a client caches a value after its invalidation".to_owned());
+            }
+            if let Semantics::Watch(partition) = command.semantics {
+                connection.watched = command.watched_key(&reply).map(|key| (partition, key));
             }
             connection.last_reply = Some(reply.clone());
             let what = self

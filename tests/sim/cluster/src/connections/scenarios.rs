@@ -34,7 +34,12 @@ impl Simulation {
 
     /// How much longer than usual the evaluator takes for a round, in microseconds.
     pub(crate) fn evaluation_delay(&mut self, partition: PartitionId, round: &EvalRound) -> u64 {
-        let blocks = |task: &Task| matches!(task, Task::Commands { since: Some(_), .. });
+        let blocks = |task: &Task| {
+            matches!(
+                task,
+                Task::Commands { since: Some(_), .. } | Task::LoggedCommands { since: Some(_), .. }
+            )
+        };
         if !self.has_queues(partition) {
             0
         } else if round.tasks.iter().any(blocks) {
@@ -82,7 +87,8 @@ impl Simulation {
         self.connections.is_healthy = false;
         self.connections.slow_rounds = 50 * MILLISECOND;
         self.send_text(remover, &format!("LREM {list} 0 x"))?;
-        self.send_text(writer, &format!("LLEN {list}|SET {value} old"))?;
+        // It writes first, because the node would not abandon a transaction whose reply is logged.
+        self.send_text(writer, &format!("SET {value} old|LLEN {list}"))?;
         self.run(150 * MILLISECOND)?;
         self.disconnect(node, leader);
         self.wait_for(writer, 40 * SECOND)?;

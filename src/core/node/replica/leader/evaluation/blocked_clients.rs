@@ -68,7 +68,7 @@ pub(super) fn since(batch: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &batch.request.operation else {
         return None;
     };
-    let Task::Commands { since, .. } = &**task else {
+    let (Task::Commands { since, .. } | Task::LoggedCommands { since, .. }) = &**task else {
         return None;
     };
     *since

@@ -14,7 +14,7 @@ use crate::node::replica::proposed::OpenRound;
 use crate::node::requests::{Pending, Reason, ReplyTo, RequestStage, SEND_AGAIN};
 use crate::node::services::StepContext;
 use crate::node::status::EntryTimes;
-use crate::node::store::encode;
+use crate::node::store::{LoggedReply, encode_with_replies};
 use crate::request::{Outcome, Unavailable};
 use crate::state::{Command, KeyTime};
 use crate::{Duration, PartitionId, Wall};
@@ -23,6 +23,8 @@ use super::blocked_clients::since;
 
 /// A log entry must fit into a message. The evaluator refuses command batches with larger effects, so this is never reached.
 const ENTRY_BYTES_MAX: usize = 18 << 20;
+/// The replies in an entry may take this many times the limit of a statement's effects. So the largest value fits beside smaller replies.
+const REPLY_BYTES_FACTOR: usize = 2;
 /// How often the evaluator looks for expired keys. It goes on until it has deleted all that it finds.
 const DELETE_EXPIRED_EVERY: Duration = Duration::from_millis(250);
 
@@ -236,7 +238,9 @@ impl Leading<'_> {
                 rules,
                 writes: std::mem::take(&mut evaluation.writes),
             };
-            let entry = encode(&command);
+            let replies = running.logged_replies(&evaluation, step);
+            let tuning = GroupTuning::of(step.layout(), self.partition);
+            let entry = encode_entry(&command, replies, tuning);
             if let Command::Write { writes, .. } = command {
                 evaluation.writes = writes;
             }
@@ -327,7 +331,46 @@ impl Leading<'_> {
     }
 }
 
+/// Encodes the effects of a round with as many of its replies as fit. An attempt whose reply is left out is still named.
+fn encode_entry(command: &Command, mut replies: Vec<LoggedReply>, tuning: &GroupTuning) -> Bytes {
+    let mut encode_within = |mut room| {
+        replies.iter_mut().for_each(|it| it.fit_into(&mut room));
+        encode_with_replies(command, &replies)
+    };
+
+    let entry = encode_within(REPLY_BYTES_FACTOR * tuning.effects_bytes_max);
+    if entry.len() > ENTRY_BYTES_MAX {
+        return encode_within(0);
+    }
+    entry
+}
+
 impl OpenRound {
+    /// The replies that the nodes of the round's clients may ask a later leader for. An attempt that is missing here will be repeated.
+    fn logged_replies(&self, evaluation: &Evaluation, step: &StepContext<'_>) -> Vec<LoggedReply> {
+        let mut replies = Vec::new();
+        for (index, (result, task)) in evaluation.results.iter().zip(&self.tasks).enumerate() {
+            let Some(pending) = task.map(|ticket| step.request(ticket)) else {
+                continue;
+            };
+            let is_wanted = pending.request.operation.has_logged_reply()
+                && !evaluation.unchanged.contains(&index);
+            let Some(attempt) = pending.attempt().filter(|_| is_wanted) else {
+                continue;
+            };
+
+            match result {
+                Evaluated::Done(outcome) => {
+                    replies.push(LoggedReply::new(attempt.id(), Some(outcome)))
+                }
+                // The reply holds only after the last slice, which a later leader would not write.
+                Evaluated::Removing(_) => replies.push(LoggedReply::new(attempt.id(), None)),
+                Evaluated::Deferred(_) | Evaluated::Blocked(..) => {}
+            }
+        }
+        replies
+    }
+
     /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
     /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
     fn dismiss_late_blocking(
