@@ -1,6 +1,7 @@
 //! The declaration that a table is encrypted. Only the volumes of the nodes can make that true.
 //!
-//! A stored declaration may be older than this rule, or come from the backup of another cluster. It stays, but is shown only while it is true.
+//! A stored declaration may come from the backup of another cluster, or outlast `encrypted_volumes`. It stays, but is shown only while it is
+//! true. The exception is one that a release before 0.7.0 has stored: the data of earlier releases reads as it was written.
 
 use serde_json::json;
 
@@ -11,6 +12,16 @@ use super::settings;
 
 /// The member with the key of a table or a replica.
 pub(super) const KEY: &str = "KMSMasterKeyId";
+
+/// The member that marks a stored declaration as made under this rule.
+const NEEDS_VOLUMES: &str = "SternaNeedsVolumes";
+
+/// The form in which a table keeps the `SSESpecification` of a request.
+pub(super) fn to_stored(specification: &Json) -> Json {
+    let mut members = specification.as_object().cloned().unwrap_or_default();
+    members.insert(NEEDS_VOLUMES.to_owned(), Json::Bool(true));
+    Json::Object(members)
+}
 
 /// Refuses a request of `CreateTable` or `UpdateTable` that declares encryption, unless the keyspace has it.
 pub(super) fn check(request: &Object, partitions: &dyn Partitions) -> Result<(), Error> {
@@ -32,7 +43,7 @@ pub(super) fn describe(
     partitions: &dyn Partitions,
 ) -> Option<(&'static str, Json)> {
     let specification = settings::encryption(&table.settings)?;
-    if !partitions.is_encrypted() {
+    if specification.get(NEEDS_VOLUMES).is_some() && !partitions.is_encrypted() {
         return None;
     }
 

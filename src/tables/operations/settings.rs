@@ -52,9 +52,8 @@ pub(super) fn update_table(table: &mut Description, request: &Object) -> Result<
 
     if get(request, ENCRYPTION).is_some() {
         table.settings.remove(ENCRYPTION);
-        table
-            .settings
-            .extend(encryption(request).map(|it| (ENCRYPTION.to_owned(), it.clone())));
+        let stored = encryption(request).map(super::encryption::to_stored);
+        table.settings.extend(stored.map(|it| (ENCRYPTION.to_owned(), it)));
     }
     Ok(())
 }
