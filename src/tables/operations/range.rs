@@ -54,7 +54,7 @@ pub(super) async fn read(context: &mut Context<'_>, kind: ReadKind) -> Result<Re
     let view = View::new(&table.description, optional(&request, "IndexName", string)?)?;
     view.check_freshness(freshness)?;
     let select = view.select(&request, &expressions)?;
-    let (mut span, partition_key) = view.span(&request, &expressions)?;
+    let (mut span, partition_key) = view.span(&request, &expressions, select)?;
     if let Some(start) = optional(&request, "ExclusiveStartKey", Item::from_json)? {
         span = view.resume(span, &start, order)?;
     }
@@ -123,7 +123,7 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// The filter of a query can name only the attributes that its index projects.
+    /// The filter of a query that fetches no items can name only the attributes that its index projects.
     pub(super) fn check_filtered<'n>(
         &self,
         mut names: impl Iterator<Item = &'n str>,
@@ -182,16 +182,34 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether the call needs whole items. Of the indexes that project only a part, only a local one allows that.
+    fn fetches_items(&self, select: Select<'_>) -> bool {
+        match select {
+            Select::All => true,
+            Select::Specific(projection) => {
+                !projection.attributes().iter().all(|it| self.projects(it))
+            }
+            Select::Projected | Select::Count => false,
+        }
+    }
+
     /// The attributes to read, unless the call needs whole items.
     fn attributes(&self, select: Select<'_>) -> Option<Vec<String>> {
-        let is_projected = match select {
-            Select::All => false,
-            Select::Specific(projection) => {
-                projection.attributes().iter().all(|it| self.projects(it))
-            }
-            Select::Projected | Select::Count => true,
-        };
-        self.index.filter(|_| is_projected)?.projected(self.primary)
+        let index = self.index.filter(|_| !self.fetches_items(select))?;
+        index.projected(self.primary)
+    }
+
+    /// Removes the attributes that the index does not project.
+    pub(super) fn project(&self, item: &mut Item) {
+        item.retain(|name| self.projects(name));
+    }
+
+    /// The size of what the index has of a stored item, which is what a read of the index consumes.
+    pub(super) fn projected_size(&self, item: &Item) -> usize {
+        let projected = item.iter().filter(|(name, _)| self.projects(name));
+        projected
+            .map(|(name, value)| name.len() + value.size())
+            .sum()
     }
 
     /// The positions to read, and the table's partition key if they all have the same.
@@ -199,13 +217,16 @@ impl<'a> View<'a> {
         &self,
         request: &Object,
         expressions: &ReadExpressions,
+        select: Select<'_>,
     ) -> Result<(Span, Option<Bytes>), Error> {
         let Some(condition) = &expressions.key_condition else {
             return Ok((segment(request)?, None));
         };
         let key = self.key();
         expressions.check_query_filter(&key)?;
-        self.check_filtered(expressions.filter.iter().flat_map(Condition::attributes))?;
+        if !self.fetches_items(select) {
+            self.check_filtered(expressions.filter.iter().flat_map(Condition::attributes))?;
+        }
 
         let (first_values, range) = condition.resolve(&key)?;
         let span = query_span(&first_values, &range);
@@ -243,10 +264,16 @@ impl<'a> View<'a> {
         select: Select<'_>,
     ) -> Result<(Builder, usize), Error> {
         let (mut items, mut count, mut bytes) = (Vec::new(), 0_usize, 0);
+        let fetches_items = self.fetches_items(select);
+
         for stored in &page.items {
             let mut item = decode(stored)?;
-            item.retain(|name| self.projects(name));
-            bytes += item.size();
+            bytes += self.projected_size(&item);
+
+            // The filter must see all that the client gets, or it would let an item pass that contradicts it.
+            if !fetches_items {
+                self.project(&mut item);
+            }
             if expressions
                 .filter
                 .as_ref()
@@ -255,10 +282,7 @@ impl<'a> View<'a> {
                 continue;
             }
             count += 1;
-            // The filter sees only what an index projects, but a local one can return the rest, too.
-            if self.is_partial() && matches!(select, Select::All | Select::Specific(_)) {
-                item = decode(stored)?;
-            }
+
             match select {
                 Select::All | Select::Projected => {}
                 Select::Specific(projection) => item = projection.apply(&item),
@@ -290,7 +314,7 @@ impl<'a> View<'a> {
             .map_or(IndexKey::PRIMARY, |it| it.key.index_key())
     }
 
-    fn is_global(&self) -> bool {
+    pub(super) fn is_global(&self) -> bool {
         self.index.is_some_and(|index| !index.is_local)
     }
 

@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         view.check_selected(select.selected_attributes())?;
 
         let plan = Plan::new(select, &view.key(), &table.description.key)?;
-        if !plan.is_scan {
+        if !plan.is_scan && view.is_global() {
             view.check_filtered(select.filtered_attributes())?;
         }
 
@@ -163,19 +163,24 @@ impl<'a> Reader<'a> {
     /// The response for a page, and the consumed capacity.
     fn respond(&self, page: &Page) -> Result<(Builder, f64), Error> {
         let needs_whole_items = self.needs_whole_items();
+        let returns_fetched = self.lacks_any(self.select.selected_attributes());
         let mut items = Vec::new();
         let mut bytes = 0;
 
         for stored in &page.items {
             let mut item = decode(stored)?;
-            item.retain(|name| self.view.projects(name));
-            bytes += item.size();
+            bytes += self.view.projected_size(&item);
+
+            if !needs_whole_items {
+                self.view.project(&mut item);
+            }
             if !self.select.matches(&item) {
                 continue;
             }
 
-            if needs_whole_items {
-                item = decode(stored)?;
+            // `*` stands for what the index projects, even if the condition has seen more.
+            if !returns_fetched {
+                self.view.project(&mut item);
             }
             items.push(self.select.project(item));
         }
@@ -206,10 +211,16 @@ impl<'a> Reader<'a> {
         index.projected(&self.table.description.key)
     }
 
-    /// Whether a column is outside of what the index projects. Only a local index allows that.
+    /// Whether the statement names an attribute that the index does not project, and can fetch. Only a local index can.
     fn needs_whole_items(&self) -> bool {
-        let mut selected = self.select.selected_attributes();
-        selected.any(|name| !self.view.projects(name))
+        let selected = self.select.selected_attributes();
+        let named = selected.chain(self.select.filtered_attributes());
+
+        !self.view.is_global() && self.lacks_any(named)
+    }
+
+    fn lacks_any<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> bool {
+        names.any(|name| !self.view.projects(name))
     }
 }
 

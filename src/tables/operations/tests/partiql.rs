@@ -237,6 +237,23 @@ fn select_follows_the_rules_of_indexes() {
 }
 
 #[test]
+fn the_condition_on_a_local_index_sees_the_fetched_item() {
+    let mut keyspace = Keyspace::filled(2);
+    keyspace.execute("UPDATE tab REMOVE v WHERE $KEY", "{'Items':[]}");
+
+    for condition in ["v IS MISSING", "p = 'a' AND v IS MISSING", "n = 0"] {
+        keyspace.execute(
+            &format!("SELECT p, s, n FROM tab.local WHERE {condition}"),
+            "{'Items':[{$1, 'n':{'N':'0'}}]}",
+        );
+        keyspace.execute(
+            &format!("SELECT * FROM tab.local WHERE {condition}"),
+            "{'Items':[{$1, 'n':null}]}",
+        );
+    }
+}
+
+#[test]
 fn select_reads_an_index_with_several_key_attributes() {
     let mut keyspace = Keyspace::new(4);
     keyspace.run(
