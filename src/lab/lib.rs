@@ -64,7 +64,7 @@ enum LabCommand {
     Plan(PlanArgs),
     /// List the experiments
     List,
-    /// Run an experiment
+    /// Run an experiment; exit code 1 if a node has not confirmed an event, or a load has no result in a region
     Run(RunArgs),
     /// Compare the numbers of two runs of experiments
     Compare {
@@ -120,7 +120,7 @@ impl LabArgs {
         match &self.command {
             LabCommand::Plan(args) => return until_stopped(Box::pin(args.run(out))).await,
             LabCommand::List => list(out)?,
-            LabCommand::Run(args) => until_stopped(Box::pin(args.run(out))).await?,
+            LabCommand::Run(args) => return until_stopped(Box::pin(args.run(out))).await,
             LabCommand::Compare { a, b } => compare(&read(a)?, &read(b)?, out)?,
             LabCommand::Report { runs } => {
                 let results: Vec<Results> =
@@ -135,8 +135,21 @@ impl LabArgs {
 }
 
 impl RunArgs {
-    async fn run(&self, out: &mut dyn Write) -> Result<()> {
+    async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let (name, mut experiment) = Experiment::load(&self.experiment)?;
+
+        // With --seconds, the user has chosen to see only the beginning.
+        let late = experiment
+            .event
+            .iter()
+            .find(|it| it.at_s > experiment.duration_s);
+        if let Some(event) = late.filter(|_| self.seconds.is_none()) {
+            return Err(CommandError::usage(format!(
+                "the run would end before the event `{}`: raise `duration_s`",
+                event.action
+            )));
+        }
+
         experiment.duration_s = self.seconds.unwrap_or(experiment.duration_s);
         if let Some(rate) = self.rate {
             experiment.set_rate(rate);
@@ -161,7 +174,7 @@ impl RunArgs {
             runs.push(results);
             draw(&dir, &runs, runs.len() > 1, out)?;
         }
-        Ok(())
+        Ok(Exit::success_if(runs.iter().all(|it| it.is_complete)))
     }
 }
 
@@ -193,7 +206,7 @@ async fn until_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
 }
 
 fn save(file: &Path, data: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_string(data).unwrap_or_default();
+    let text = sterna_wire::json_tree::encode(data);
     fs::write(file, text).map_err(CommandError::file("write", file))
 }
 
