@@ -39,7 +39,7 @@ pub(super) fn write(dir: &Path, modules: &[&str], data: &impl Serialize) -> Resu
 
 /// JSON for a script element. It has no `<`, because both `</script` and `<!--` change where the element ends.
 fn script_json(data: &impl Serialize) -> String {
-    let json = serde_json::to_string(data).unwrap_or_default();
+    let json = sterna_wire::json_tree::encode(data);
     json.replace('<', "\\u003c")
 }
 

@@ -140,8 +140,7 @@ impl Description {
                 expiry: self.time_to_live.clone(),
                 stream: stream.map(Box::new),
             },
-            // Encoding our own types cannot fail.
-            description: serde_json::to_vec(self).unwrap_or_default().into(),
+            description: sterna_wire::json_tree::encode(self).into(),
         }
     }
 }

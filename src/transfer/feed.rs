@@ -5,8 +5,8 @@ use std::mem;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde::de::{Error as _, IgnoredAny};
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_client::internal::{Failure, JsonReply, keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::Backoff;
@@ -14,6 +14,7 @@ use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
 use sterna_placement::MergePolicy;
+use sterna_wire::RawJson;
 use sterna_wire::feed::BulkDeletion;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::Instant;
@@ -41,7 +42,11 @@ const REST_PER_KEYSPACE: Duration = Duration::from_millis(10);
 #[derive(Deserialize)]
 pub struct Page {
     /// The records.
-    pub items: Vec<Box<RawValue>>,
+    #[serde(skip)]
+    pub items: Vec<RecordText>,
+    /// Only checks that the page has a list of records.
+    #[serde(rename = "items")]
+    _list: Vec<IgnoredAny>,
     next: String,
     /// Whether the reader now has exactly what the keyspace has.
     pub is_current: bool,
@@ -55,7 +60,28 @@ pub struct Page {
     pub session: Option<String>,
 }
 
+/// The JSON of a change record, as the node has written it.
+pub struct RecordText(Box<str>);
+
+impl RecordText {
+    /// The text.
+    pub fn get(&self) -> &str {
+        &self.0
+    }
+}
+
 impl Page {
+    fn parse(body: &[u8]) -> serde_json::Result<Self> {
+        let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
+        let (page, raw) = RawJson::parse_as::<Self>(text)?;
+
+        let records = raw.member("items").into_iter().flat_map(RawJson::elements);
+        Ok(Self {
+            items: records.map(|it| RecordText(it.get().into())).collect(),
+            ..page
+        })
+    }
+
     /// The records, one in each line.
     pub fn text(&self) -> String {
         let mut text = String::with_capacity(self.bytes());
@@ -301,7 +327,7 @@ impl Feed {
         if self.position.len() > URL_POSITION_BYTES_MAX {
             let path = format!("{}/read?{query}", self.path);
             let body = json!({ "after": self.position });
-            match client.fetch_json(&path, Some(&body)).await {
+            match client.fetch_json(&path, Some(&body), Page::parse).await {
                 Err(failure) if failure.error.is_code("no_route") => {}
                 reply => return reply,
             }
@@ -320,7 +346,7 @@ impl Feed {
         }
         let after = segment(self.position.as_bytes());
         let path = format!("{}?after={after}&{query}", self.path);
-        client.fetch_json(&path, None).await
+        client.fetch_json(&path, None, Page::parse).await
     }
 }
 

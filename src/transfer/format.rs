@@ -5,11 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use serde::de::{MapAccess, Visitor};
+use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::value::RawValue;
 use sterna_command::{CommandError, Result};
-use sterna_wire::Blob;
+use sterna_wire::{Blob, RawJson};
 
 /// The format of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Serialize, Deserialize)]
@@ -53,20 +52,23 @@ impl Format {
 
 /// The fields of a JSON object in their order. Values are kept as text, so that no number is rounded.
 #[derive(Debug)]
-pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+pub(crate) struct Fields<'a>(pub(crate) Vec<(String, RawJson<'a>)>);
 
 impl<'a> Fields<'a> {
     /// Parses an object.
     pub(crate) fn read(text: &'a str) -> Result<Self, String> {
-        serde_json::from_str(text).map_err(|error| {
+        let (Names(names), object) = RawJson::parse_as(text).map_err(|error| {
             let (column, error) = (error.column(), error.to_string());
             let reason = error.split(" at line ").next().unwrap_or_default();
             format!("not a JSON object: {reason} at column {column}")
-        })
+        })?;
+
+        let values = object.members().map(|(_, value)| value);
+        Ok(Self(names.into_iter().zip(values).collect()))
     }
 
     /// The value of a field. It is an error if two fields have this name.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<&'a RawValue>, String> {
+    pub(crate) fn find(&self, name: &str) -> Result<Option<RawJson<'a>>, String> {
         let mut found = self.0.iter().filter(|(field, _)| field == name);
         match (found.next(), found.next()) {
             (Some(_), Some(_)) => Err(format!("the field `{name}` is there twice")),
@@ -75,7 +77,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The value of a field, which may be inside others: `address.city`.
-    pub(crate) fn get(&self, path: &str) -> Result<&'a RawValue, String> {
+    pub(crate) fn get(&self, path: &str) -> Result<RawJson<'a>, String> {
         match (self.find(path)?, path.split_once('.')) {
             (Some(value), _) => Ok(value),
             (None, Some((outer, inner))) => Fields::read(self.get(outer)?.get())?.get(inner),
@@ -84,22 +86,25 @@ impl<'a> Fields<'a> {
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
+/// The names in a JSON object.
+struct Names(Vec<String>);
+
+impl<'de> Deserialize<'de> for Names {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Object;
         impl<'de> Visitor<'de> for Object {
-            type Value = Fields<'de>;
+            type Value = Names;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a JSON object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields<'de>, A::Error> {
-                let mut fields = Vec::new();
-                while let Some(field) = map.next_entry()? {
-                    fields.push(field);
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Names, A::Error> {
+                let mut names = Vec::new();
+                while let Some((name, IgnoredAny)) = map.next_entry()? {
+                    names.push(name);
                 }
-                Ok(Fields(fields))
+                Ok(Names(names))
             }
         }
         deserializer.deserialize_map(Object)
@@ -107,7 +112,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
 }
 
 /// The bytes of a string or of `{"b64": "…"}`; `None` for other JSON values.
-pub(crate) fn blob(value: &RawValue) -> Result<Option<Bytes>, String> {
+pub(crate) fn blob(value: RawJson<'_>) -> Result<Option<Bytes>, String> {
     match serde_json::from_str(value.get()) {
         Ok(Blob(bytes)) => Ok(Some(bytes)),
         Err(error) if value.get().starts_with('"') => Err(error.to_string()),
@@ -116,7 +121,7 @@ pub(crate) fn blob(value: &RawValue) -> Result<Option<Bytes>, String> {
 }
 
 /// The bytes of a string in base64; none for `null`.
-pub(crate) fn from_base64(value: &RawValue) -> Result<Bytes, String> {
+pub(crate) fn from_base64(value: RawJson<'_>) -> Result<Bytes, String> {
     let text = value.get();
     if text == "null" {
         return Ok(Bytes::new());

@@ -9,7 +9,9 @@ pub mod erasure;
 pub mod feed;
 pub mod header;
 pub mod json;
+pub mod json_tree;
 pub mod purge;
+mod raw_json;
 pub mod rdb;
 pub mod resp;
 mod stages;
@@ -19,6 +21,7 @@ mod time;
 use ring::digest::{SHA256, digest};
 
 pub use blob::Blob;
+pub use raw_json::RawJson;
 pub use stages::StageTotals;
 pub use time::{InvalidTime, Utc, millis, parse_timestamp};
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use sterna_wire::Blob;
 use sterna_wire::json::{LinkState, Links, Results};
+use sterna_wire::{Blob, json_tree};
 
 use super::json::{ItemResult, JsonReply, Metadata, Page, ReadResult, Siblings, StoredValue};
 use super::{Access, Client, Error, Response, keyspace_path, segment};
@@ -176,10 +176,11 @@ impl Client {
     }
 
     /// Sends a POST request if there is a body, and otherwise a GET request. Keeps the reason of an error.
-    pub async fn fetch_json<T: DeserializeOwned>(
+    pub async fn fetch_json<T>(
         &self,
         path: &str,
         body: Option<&Value>,
+        parse: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<JsonReply<T>, Failure> {
         let (method, body) = match body {
             Some(body) => (Method::POST, body.to_string().into()),
@@ -189,14 +190,19 @@ impl Client {
 
         let text = response.body.clone();
         let response = self.checked(response).map_err(|error| {
-            let answer: Value = serde_json::from_slice(&text).unwrap_or_default();
+            // The error of a proxy is no JSON, and has no reason.
+            let answer = json_tree::parse(&text).unwrap_or_default();
             let reason = answer.pointer("/error/reason").and_then(Value::as_str);
             Failure {
                 error,
                 reason: reason.map(str::to_owned),
             }
         })?;
-        Ok(self.reply(&response)?)
+
+        Ok(JsonReply {
+            body: parse(&response.body).map_err(|error| self.invalid(&error.to_string()))?,
+            metadata: Metadata::of(&response.headers),
+        })
     }
 
     /// Calls an operation of DynamoDB. The code of an error is its type, such as `ResourceNotFoundException`.
@@ -217,7 +223,18 @@ impl Client {
 
         let (path, body) = (keyspace_path("dynamodb", keyspace), body.to_string());
         let response = client.send(Method::POST, &path, body.into()).await?;
-        let reply: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+
+        if response.status.is_success() {
+            // The reply to a change of tags is empty.
+            if response.body.is_empty() {
+                return Ok(Value::Null);
+            }
+            return json_tree::parse(&response.body)
+                .map_err(|error| self.invalid(&error.to_string()));
+        }
+
+        // Errors of proxies, and those that the node finds before it knows the operation, have other forms.
+        let reply = json_tree::parse(&response.body).unwrap_or_default();
         let text = |name| reply.get(name).and_then(Value::as_str).unwrap_or_default();
         match text("__type").split_once('#') {
             Some((_, code)) => Err(Error::Server {

@@ -53,7 +53,7 @@ fn text_of(value: &Value) -> Cow<'_, str> {
     }
 
     // That is an object with one member, such as `{"N": "1"}`.
-    let typed = serde_json::to_value(value).unwrap_or_default();
+    let typed = serde_json::json!(value);
     let text = typed
         .as_object()
         .and_then(|it| it.values().next()?.as_str());

@@ -40,7 +40,7 @@ impl<N: NodeHandle> Api<N> {
                 .filter(|it| it.reference().version.generation == generation)
                 && let Some(item) = conflict.loser.value.as_deref().and_then(Item::decode)
             {
-                conflict.loser.value = serde_json::to_vec(&item).ok().map(Bytes::from);
+                conflict.loser.value = Some(Bytes::from(sterna_wire::json_tree::encode(&item)));
                 shown.push((
                     name_of(&item, name, &table.description.key).into(),
                     conflict,

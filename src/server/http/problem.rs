@@ -166,8 +166,7 @@ impl Problem {
 
     /// The response body.
     pub(crate) fn body(&self) -> Vec<u8> {
-        // Strings always serialize. If not, an empty body still has the status.
-        serde_json::to_vec(&ErrorBody { error: self }).unwrap_or_default()
+        sterna_wire::json_tree::encode(&ErrorBody { error: self }).into_bytes()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds the expressions of a request, or the old parameters in their place. Parameters of other operations are ignored.
 
 use bytes::Bytes;
+use sterna_wire::json_tree;
 
 use super::condition::Condition;
 use super::key_condition::KeyCondition;
@@ -143,7 +144,8 @@ impl WriteExpressions {
 
     /// What the result of [`Self::source`] counts towards the size of a transaction: its texts, and its values by DynamoDB's rules.
     pub fn size_of_source(source: &[u8]) -> usize {
-        let request: Object = serde_json::from_slice(source).unwrap_or_default();
+        // The source of a write without expressions is empty.
+        let request = json_tree::parse_object(source).unwrap_or_default();
         let size =
             |(name, json): (&String, &Json)| match json.as_object().filter(|_| name == VALUES) {
                 Some(values) => values
@@ -161,7 +163,7 @@ impl WriteExpressions {
         if source.is_empty() {
             return Ok(Self::default());
         }
-        let request = serde_json::from_slice(source)
+        let request = json_tree::parse_object(source)
             .map_err(|error| Error::new(ErrorKind::Serialization, error.to_string()))?;
         Self::parse(&request, WriteKind::Update)
     }

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::input::{
     self, TRANSACTION_ITEMS_MAX, check_distinct, check_length, parse, primary_key, required,
 };
-use super::response::{Builder, Response, decode, text};
+use super::response::{Builder, EncodedItem, Response, decode};
 use super::write::{NO_REASON, cancellation};
 
 /// The most keys in a batch.
@@ -78,7 +78,7 @@ pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> 
         for stored in indexes.filter_map(|index| found.remove(&index)) {
             let (item, units) = source.project(stored)?;
             capacity.add(source.name(), units);
-            items.extend(item.as_ref().map(text));
+            items.extend(item.as_ref().map(EncodedItem::of));
         }
     }
     Ok(Builder::new()
@@ -128,7 +128,9 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
     for (source, stored) in sources.iter().zip(found) {
         let (item, units) = source.project(stored)?;
         capacity.add(source.name(), units * TRANSACTION_FACTOR);
-        responses.push(BTreeMap::from_iter(item.map(|item| ("Item", text(&item)))));
+        responses.push(BTreeMap::from_iter(
+            item.map(|item| ("Item", EncodedItem::of(&item))),
+        ));
     }
     Ok(Builder::new()
         .with("Responses", &responses)

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use sterna_core::tables::ItemKey;
+use sterna_wire::{RawJson, json_tree};
 
 use crate::parameters::{Json, Object, array, boolean, get, object, string};
 use crate::{Attribute, Error, ErrorKind, Freshness, Item, Table};
@@ -26,19 +27,26 @@ pub fn parse(text: &[u8]) -> Result<Object, Error> {
             "Item size has exceeded the maximum allowed size: the request has too many values",
         ));
     }
-    deserialize(text)
+    json_tree::parse_object(text).map_err(|cause| unparsable(&cause))
 }
 
-pub(super) fn deserialize<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, Error> {
-    serde_json::from_slice(text).map_err(|cause| {
-        if cause.to_string().starts_with("recursion limit") {
-            return Error::validation("The request has nested levels beyond the supported limit");
-        }
-        Error::new(
-            ErrorKind::Serialization,
-            format!("Cannot parse the JSON of the request: {cause}"),
-        )
-    })
+/// Deserializes a request or a part of it, and also returns it as a raw value.
+pub(super) fn deserialize<'a, T: Deserialize<'a>>(
+    text: &'a [u8],
+) -> Result<(T, RawJson<'a>), Error> {
+    let text = str::from_utf8(text).map_err(|cause| unparsable(&cause))?;
+    RawJson::parse_as(text).map_err(|cause| unparsable(&cause))
+}
+
+fn unparsable(cause: &dyn Display) -> Error {
+    if cause.to_string().starts_with("recursion limit") {
+        return Error::validation("The request has nested levels beyond the supported limit");
+    }
+
+    Error::new(
+        ErrorKind::Serialization,
+        format!("Cannot parse the JSON of the request: {cause}"),
+    )
 }
 
 /// Estimates the memory for parsed JSON.

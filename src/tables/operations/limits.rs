@@ -66,7 +66,7 @@ impl Description {
         if self.stream.is_some() {
             self.stream_mib()?;
         }
-        if serde_json::to_vec(self).unwrap_or_default().len() > DESCRIPTION_BYTES_MAX {
+        if sterna_wire::json_tree::encode(self).len() > DESCRIPTION_BYTES_MAX {
             return Err(Error::validation(format!(
                 "The keys, indexes, tags and settings of a table cannot exceed {DESCRIPTION_BYTES_MAX} bytes"
             )));

@@ -1,7 +1,7 @@
 //! Writes responses. Items go straight into the text, without a tree of JSON values.
 
-use serde::Serialize;
-use serde_json::value::RawValue;
+use bytes::Bytes;
+use serde::{Serialize, Serializer, ser};
 
 use crate::parameters::Json;
 use crate::{Error, ErrorKind, Item};
@@ -38,16 +38,27 @@ impl From<Error> for Response {
 }
 
 /// A response whose JSON object is still open.
-pub(super) struct Builder(Response);
+pub(super) struct Builder {
+    response: Response,
+    /// Why a member could not be written. The response is then an error instead.
+    failure: Option<serde_json::Error>,
+}
+
+/// An item in its stored form, which takes less memory than many small values do. It is decoded only while it is written.
+pub(super) struct EncodedItem(pub(super) Bytes);
 
 impl Builder {
     pub(super) fn new() -> Self {
         let mut body = Vec::with_capacity(256);
         body.push(b'{');
-        Self(Response {
-            body,
-            ..Response::default()
-        })
+
+        Self {
+            response: Response {
+                body,
+                ..Response::default()
+            },
+            failure: None,
+        }
     }
 
     pub(super) fn error(kind: ErrorKind, message: &str) -> Self {
@@ -57,7 +68,7 @@ impl Builder {
     /// An error that clients know by another name. Its status, its metrics and the audit log follow its kind.
     pub(super) fn named_error(kind: ErrorKind, name: &str, message: &str) -> Self {
         let mut builder = Self::new();
-        builder.0.error = Some(kind);
+        builder.response.error = Some(kind);
         // SDKs expect these spellings.
         let is_capitalized = matches!(
             kind,
@@ -76,13 +87,15 @@ impl Builder {
     }
 
     pub(super) fn with(mut self, name: &str, value: &impl Serialize) -> Self {
-        let body = &mut self.0.body;
+        let body = &mut self.response.body;
         let opening = if body.len() > 1 { ",\"" } else { "\"" };
         for part in [opening, name, "\":"] {
             body.extend_from_slice(part.as_bytes());
         }
-        // Encoding our own types cannot fail.
-        serde_json::to_writer(body, value).unwrap_or_default();
+
+        if let Err(error) = serde_json::to_writer(body, value) {
+            self.failure = Some(error);
+        }
         self
     }
 
@@ -94,8 +107,25 @@ impl Builder {
     }
 
     pub(super) fn finish(mut self) -> Response {
-        self.0.body.push(b'}');
-        self.0
+        if let Some(failure) = self.failure {
+            return Error::new(ErrorKind::InternalServerError, failure.to_string()).into();
+        }
+
+        self.response.body.push(b'}');
+        self.response
+    }
+}
+
+impl EncodedItem {
+    pub(super) fn of(item: &Item) -> Self {
+        Self(item.encode())
+    }
+}
+
+impl Serialize for EncodedItem {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let item = decode(&self.0).map_err(|error| ser::Error::custom(error.message))?;
+        item.serialize(serializer)
     }
 }
 
@@ -105,7 +135,23 @@ pub(super) fn decode(item: &[u8]) -> Result<Item, Error> {
     Item::decode(item).ok_or_else(|| Error::new(ErrorKind::InternalServerError, message))
 }
 
-/// An item as JSON text, which takes less memory than many small values do.
-pub(super) fn text(item: &Item) -> Box<RawValue> {
-    serde_json::value::to_raw_value(item).unwrap_or_default()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_cannot_be_encoded_makes_the_response_an_error() {
+        let damaged = EncodedItem(Bytes::from_static(b"\xff"));
+        let response = Builder::new()
+            .with("Item", &damaged)
+            .with("Count", &1)
+            .finish();
+
+        assert_eq!(response.error, Some(ErrorKind::InternalServerError));
+        assert!(
+            String::from_utf8(response.body)
+                .unwrap()
+                .contains("cannot be decoded")
+        );
+    }
 }

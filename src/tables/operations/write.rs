@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use sterna_core::Feature;
 use sterna_core::tables::{Action, ActionKind, ActionResult, Extras, Returns, item_size};
+use sterna_wire::change_record::Json as JsonText;
+use sterna_wire::{RawJson, json_tree};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
 use crate::parameters::{Object, string};
@@ -19,7 +21,7 @@ use super::input::{
     required, variant,
 };
 use super::operation::Operation;
-use super::response::{Builder, Response, decode, text};
+use super::response::{Builder, EncodedItem, Response, decode};
 
 /// The most writes in a batch.
 pub(super) const BATCH_WRITES_MAX: usize = 25;
@@ -59,22 +61,21 @@ pub(super) enum Verb {
     Check,
 }
 
-/// A batch or transaction. Its writes are parsed one at a time, to save memory.
+/// A batch or transaction. Its writes are only counted here. They are parsed one at a time, to save memory.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Writes<'a> {
-    #[serde(borrow)]
-    request_items: Option<BTreeMap<String, Vec<&'a RawValue>>>,
-    transact_items: Option<Vec<&'a RawValue>>,
+struct Writes {
+    request_items: Option<BTreeMap<String, Vec<IgnoredAny>>>,
+    transact_items: Option<Vec<IgnoredAny>>,
     client_request_token: Option<String>,
     return_consumed_capacity: Option<String>,
-    return_item_collection_metrics: Option<&'a RawValue>,
+    return_item_collection_metrics: Option<JsonText>,
 }
 
-impl Writes<'_> {
+impl Writes {
     fn wants_metrics(&self) -> bool {
-        self.return_item_collection_metrics
-            .is_some_and(|it| it.get() == "\"SIZE\"")
+        let metrics = self.return_item_collection_metrics.as_ref();
+        metrics.is_some_and(|it| it.text() == "\"SIZE\"")
     }
 }
 
@@ -86,7 +87,7 @@ pub(super) struct Reason {
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    item: Option<Box<RawValue>>,
+    item: Option<EncodedItem>,
 }
 
 impl Reason {
@@ -106,7 +107,7 @@ impl Reason {
                 item: None,
             },
             ActionResult::ConditionFailed(item) => Self {
-                item: item.as_deref().map(decode).transpose()?.as_ref().map(text),
+                item: item.clone().map(EncodedItem),
                 ..Self::new("ConditionalCheckFailed", CONDITION_FAILED)
             },
             ActionResult::Conflict => Self::new("TransactionConflict", CONFLICT),
@@ -183,24 +184,23 @@ pub(super) fn returned_item(result: &ActionResult) -> Result<Option<Item>, Error
 }
 
 pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> {
-    let request: Writes<'_> = deserialize(context.call.body)?;
+    let (request, body) = deserialize::<Writes>(context.call.body)?;
     context
         .ignored
         .extend(request.wants_metrics().then(|| METRICS.to_owned()));
-    drop(request.transact_items);
     let mut capacity = Capacity::new(request.return_consumed_capacity.as_deref())?;
-    let tables = request.request_items.unwrap_or_default();
-    for count in tables
-        .values()
-        .map(Vec::len)
-        .chain([tables.values().map(Vec::len).sum()])
-    {
+
+    let counts = request.request_items.unwrap_or_default();
+    let total = counts.values().map(Vec::len).sum();
+    for count in counts.values().map(Vec::len).chain([total]) {
         check_length("RequestItems", count, 1..=BATCH_WRITES_MAX)?;
     }
+
+    let tables = writes_by_table(body)?;
     let (mut actions, mut origins) = (Vec::new(), Vec::new());
     for (label, entries) in &tables {
         let name = context.resolve(label)?;
-        for entry in entries {
+        for entry in entries.elements() {
             let parsed = parse(entry.get().as_bytes())?;
             let (verb, write) = variant(&parsed, &BATCH_VERBS)?;
             let (action, table) = action(context, name, verb, write, &capacity).await?;
@@ -220,6 +220,7 @@ pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> 
         if let Some(result) = results.get(&index).filter(|it| it.is_done()) {
             capacity.add_write(&table, result, 1.0);
         } else {
+            let (entry, _) = deserialize::<JsonText>(entry.get().as_bytes())?;
             unprocessed.entry(label).or_default().push(entry);
         }
     }
@@ -229,8 +230,23 @@ pub(super) async fn batch(context: &mut Context<'_>) -> Result<Response, Error> 
         .finish())
 }
 
+/// The lists of writes in the body of a batch, by the names or ARNs of their tables.
+fn writes_by_table(body: RawJson<'_>) -> Result<BTreeMap<String, RawJson<'_>>, Error> {
+    let mut tables = BTreeMap::new();
+
+    for (label, writes) in body
+        .member("RequestItems")
+        .into_iter()
+        .flat_map(RawJson::members)
+    {
+        let (label, _) = deserialize(label.get().as_bytes())?;
+        tables.insert(label, writes);
+    }
+    Ok(tables)
+}
+
 pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, Error> {
-    let request: Writes<'_> = deserialize(context.call.body)?;
+    let (request, body) = deserialize::<Writes>(context.call.body)?;
     context
         .ignored
         .extend(request.wants_metrics().then(|| METRICS.to_owned()));
@@ -240,13 +256,17 @@ pub(super) async fn transaction(context: &mut Context<'_>) -> Result<Response, E
         .client_request_token
         .map(|token| token_id(context.call.caller, &token))
         .transpose()?;
-    let entries = request.transact_items.unwrap_or_default();
-    check_length("TransactItems", entries.len(), 1..=TRANSACTION_ITEMS_MAX)?;
+
+    let count = request.transact_items.map_or(0, |it| it.len());
+    check_length("TransactItems", count, 1..=TRANSACTION_ITEMS_MAX)?;
+
+    let entries = body.member("TransactItems").into_iter();
+    let entries = Vec::from_iter(entries.flat_map(RawJson::elements));
     let (mut actions, mut tables, mut hash) = (Vec::new(), Vec::new(), 0);
     for entry in &entries {
         let entry = parse(entry.get().as_bytes())?;
         // Parsing has sorted the members, whose order may differ when a client repeats a transaction.
-        hash = xxh3_64_with_seed(&serde_json::to_vec(&entry).unwrap_or_default(), hash);
+        hash = xxh3_64_with_seed(json_tree::encode(&entry).as_bytes(), hash);
         let (verb, write) = variant(&entry, &TRANSACTION_VERBS)?;
         match verb {
             Verb::Update => required(write, "UpdateExpression", string).map(drop)?,

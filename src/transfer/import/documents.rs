@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use serde_json::value::RawValue;
+use sterna_wire::RawJson;
 
 use super::document_table::{DocumentTable, Entry};
 use super::json_items::ItemWrite;
@@ -133,8 +133,12 @@ fn batch_tables(fields: &Fields<'_>) -> Option<Vec<DocumentTable>> {
     let mut tables = Vec::new();
 
     for (name, list) in &fields.0 {
-        let requests: Vec<&RawValue> = serde_json::from_str(list.get()).ok()?;
-        let entries = (1..).zip(requests).map(|(number, it)| request(number, it));
+        if !list.get().starts_with('[') {
+            return None;
+        }
+        let entries = (1..)
+            .zip(list.elements())
+            .map(|(number, it)| request(number, it));
 
         tables.push(DocumentTable {
             name: name.clone(),
@@ -152,7 +156,7 @@ fn is_deletion(entry: &Entry) -> bool {
     Fields::read(text).is_ok_and(|fields| fields.get("DeleteRequest.Key").is_ok())
 }
 
-fn request(number: u64, json: &RawValue) -> Entry {
+fn request(number: u64, json: RawJson<'_>) -> Entry {
     let text = Fields::read(json.get()).and_then(|fields| match ItemWrite::of_request(&fields) {
         Some(_) => Ok(json.get().to_owned()),
         None => Err(

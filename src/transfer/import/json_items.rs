@@ -4,9 +4,9 @@
 //! `"a"` only plain JSON. No other attribute could tell, because a plain map may have a member `S`.
 
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_tables::{Item, Value};
 use sterna_wire::change_record::{ChangeRecord, Json, PrimaryKey, TableChange};
+use sterna_wire::{RawJson, json_tree};
 
 use super::layout::Notes;
 use super::plain_json;
@@ -78,7 +78,8 @@ impl JsonItems {
     fn tagged_key(&self, item: &Fields<'_>) -> Result<PrimaryKey, String> {
         self.key(|name| {
             let found = item.find(name)?.ok_or_else(|| lacks(name))?;
-            let json = serde_json::from_str(found.get()).unwrap_or_default();
+            let json = json_tree::parse(found.get().as_bytes());
+            let json = json.map_err(|error| format!("`{name}` cannot be stored: {error}"))?;
 
             Value::from_json(&json).map_err(|error| {
                 format!(
@@ -135,7 +136,7 @@ impl JsonItems {
     }
 
     /// JSON has no bytes, so a string is base64 where the table has a binary key.
-    fn plain_value(&self, name: &str, json: &RawValue) -> Result<Value, String> {
+    fn plain_value(&self, name: &str, json: RawJson<'_>) -> Result<Value, String> {
         let is_binary = self.table.types.get(name).is_some_and(|kind| kind == "B");
         let value = plain_json::value(json)?;
 
@@ -184,7 +185,7 @@ impl<'a> ItemWrite<'a> {
         {
             return Ok(Some(Self {
                 key: key.get(),
-                item: fields.find("NewImage")?.map(RawValue::get),
+                item: fields.find("NewImage")?.map(RawJson::get),
             }));
         }
 

@@ -1,7 +1,7 @@
 //! Turns JSON without type tags into values of DynamoDB, as the document clients of its SDKs do.
 
-use serde_json::value::RawValue;
 use sterna_tables::{Item, Value};
+use sterna_wire::RawJson;
 
 use crate::format::Fields;
 
@@ -10,13 +10,13 @@ const DEPTH_MAX: usize = 32;
 const TYPE_TAGS: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "L", "M", "SS", "NS", "BS"];
 
 /// Converts the value of an attribute. Numbers keep all their digits.
-pub(super) fn value(json: &RawValue) -> Result<Value, String> {
-    nested(json.get(), 1)
+pub(super) fn value(json: RawJson<'_>) -> Result<Value, String> {
+    nested(json, 1)
 }
 
 /// The tag and its content, if the JSON has the shape of a value with a type tag, such as `{"S":"text"}`.
-pub(super) fn type_tag(json: &RawValue) -> Option<(&'static str, &RawValue)> {
-    let Fields(fields) = serde_json::from_str(json.get()).ok()?;
+pub(super) fn type_tag(json: RawJson<'_>) -> Option<(&'static str, RawJson<'_>)> {
+    let Fields(fields) = Fields::read(json.get()).ok()?;
     let [(name, content)] = fields.as_slice() else {
         return None;
     };
@@ -25,12 +25,13 @@ pub(super) fn type_tag(json: &RawValue) -> Option<(&'static str, &RawValue)> {
     Some((tag, *content))
 }
 
-fn nested(text: &str, depth: usize) -> Result<Value, String> {
+fn nested(json: RawJson<'_>, depth: usize) -> Result<Value, String> {
     if depth > DEPTH_MAX {
         return Err(format!("it has more than {DEPTH_MAX} nested levels"));
     }
 
-    let inner = |json: &RawValue| nested(json.get(), depth + 1);
+    let text = json.get();
+    let inner = |json| nested(json, depth + 1);
     let unreadable = |error: serde_json::Error| error.to_string();
 
     Ok(match text.as_bytes() {
@@ -38,10 +39,7 @@ fn nested(text: &str, depth: usize) -> Result<Value, String> {
         b"true" => Value::Bool(true),
         b"false" => Value::Bool(false),
         [b'"', ..] => Value::String(serde_json::from_str(text).map_err(unreadable)?),
-        [b'[', ..] => {
-            let members: Vec<&RawValue> = serde_json::from_str(text).map_err(unreadable)?;
-            Value::List(members.into_iter().map(inner).collect::<Result<_, _>>()?)
-        }
+        [b'[', ..] => Value::List(json.elements().map(inner).collect::<Result<_, _>>()?),
         [b'{', ..] => {
             let mut members = Vec::new();
             for (name, json) in Fields::read(text)?.0 {

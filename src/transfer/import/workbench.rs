@@ -1,65 +1,82 @@
 //! Finds the sample items in a model of NoSQL Workbench. A table has them itself, or in its facets.
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_tables::Value;
+use sterna_wire::{RawJson, json_tree};
 
 use super::document_table::{DocumentTable, Entry};
 use super::plain_json::{self, type_tag};
 use crate::format::Fields;
 
+/// A table without its items, which are taken from the text.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ModelTable<'a> {
+struct ModelTable {
     table_name: String,
-    #[serde(default, borrow)]
-    table_data: Vec<&'a RawValue>,
-    #[serde(default, borrow)]
-    table_facets: Vec<Facet<'a>>,
+    #[serde(default, rename = "TableData")]
+    _items: Vec<IgnoredAny>,
+    #[serde(default)]
+    table_facets: Vec<Facet>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Facet<'a> {
+struct Facet {
     facet_name: String,
-    #[serde(default, borrow)]
-    table_data: Vec<&'a RawValue>,
+    #[serde(default, rename = "TableData")]
+    _items: Vec<IgnoredAny>,
 }
 
 /// The tables in the field `DataModel`.
-pub(super) fn tables(model: &RawValue) -> Result<Vec<DocumentTable>, String> {
-    let tables: Vec<ModelTable<'_>> = serde_json::from_str(model.get()).map_err(|error| {
+pub(super) fn tables(model: RawJson<'_>) -> Result<Vec<DocumentTable>, String> {
+    let tables: Vec<ModelTable> = serde_json::from_str(model.get()).map_err(|error| {
         // The position would be that in the field, and not in the file.
         let error = error.to_string();
         let reason = error.split(" at line ").next().unwrap_or_default();
         format!("`DataModel` is not as NoSQL Workbench writes it: {reason}")
     })?;
 
-    let tables = tables.into_iter().map(|table| {
-        let mut entries = Vec::from_iter(entries_of(&table.table_data, "the table"));
-        for facet in &table.table_facets {
-            let owner = format!("facet `{}`", facet.facet_name.escape_debug());
-            entries.extend(entries_of(&facet.table_data, &owner));
-        }
+    let tables = tables
+        .into_iter()
+        .zip(model.elements())
+        .map(|(table, json)| {
+            let mut entries = entries_of(json, "the table");
 
-        DocumentTable {
-            name: table.table_name,
-            entries,
-        }
-    });
+            let facets = json
+                .member("TableFacets")
+                .into_iter()
+                .flat_map(RawJson::elements);
+            for (facet, json) in table.table_facets.iter().zip(facets) {
+                let owner = format!("facet `{}`", facet.facet_name.escape_debug());
+                entries.extend(entries_of(json, &owner));
+            }
+
+            DocumentTable {
+                name: table.table_name,
+                entries,
+            }
+        });
     Ok(tables.collect())
 }
 
-fn entries_of(items: &[&RawValue], owner: &str) -> impl Iterator<Item = Entry> {
-    (1_u64..).zip(items).map(move |(number, item)| Entry {
+/// The items of a table or a facet.
+fn entries_of(json: RawJson<'_>, owner: &str) -> Vec<Entry> {
+    let items = json
+        .member("TableData")
+        .into_iter()
+        .flat_map(RawJson::elements);
+
+    let entries = (1_u64..).zip(items).map(|(number, item)| Entry {
         place: format!("item {number} of {owner}"),
         text: with_all_tags(item),
-    })
+    });
+    entries.collect()
 }
 
 /// Gives an item the type tags that its maps and lists lack.
-fn with_all_tags(item: &RawValue) -> Result<String, String> {
+fn with_all_tags(item: RawJson<'_>) -> Result<String, String> {
     let mut attributes = Vec::new();
 
     for (name, json) in Fields::read(item.get())?.0 {
@@ -72,7 +89,7 @@ fn with_all_tags(item: &RawValue) -> Result<String, String> {
 
 /// The Workbench keeps the content of a map or list as its user has typed it. So models have plain JSON there, as in `{"M":{"x":1}}`, or
 /// the tag once more, as in `{"M":{"M":{"x":{"N":"1"}}}}`. Returns `None` for all other values, which stay as they are.
-fn repair(json: &RawValue) -> Result<Option<String>, String> {
+fn repair(json: RawJson<'_>) -> Result<Option<String>, String> {
     let Some((tag @ ("M" | "L"), content)) = type_tag(json) else {
         return Ok(None);
     };
@@ -87,7 +104,8 @@ fn repair(json: &RawValue) -> Result<Option<String>, String> {
         let fields = Fields::read(content.get()).ok();
         fields.map(|it| Vec::from_iter(it.0.into_iter().map(|(_, member)| member)))
     } else {
-        serde_json::from_str::<Vec<&RawValue>>(content.get()).ok()
+        let is_list = content.get().starts_with('[');
+        is_list.then(|| content.elements().collect())
     };
 
     // Beside a tag, a value without one is a mistake. The node names it.
@@ -97,6 +115,6 @@ fn repair(json: &RawValue) -> Result<Option<String>, String> {
     Ok(Some(json!(plain_json::value(content)?).to_string()))
 }
 
-fn is_valid(json: &RawValue) -> bool {
-    serde_json::from_str(json.get()).is_ok_and(|it| Value::from_json(&it).is_ok())
+fn is_valid(json: RawJson<'_>) -> bool {
+    json_tree::parse(json.get().as_bytes()).is_ok_and(|it| Value::from_json(&it).is_ok())
 }

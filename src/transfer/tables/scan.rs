@@ -5,6 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sterna_client::{Client, Error};
 use sterna_command::backoff::Backoff;
+use sterna_command::{CommandError, Result};
+use sterna_wire::json_tree;
 
 /// A page of items.
 pub(crate) struct ItemLines {
@@ -20,8 +22,9 @@ pub(crate) async fn scan(
     table: &str,
     after: Option<&str>,
     patience: Duration,
-) -> Result<ItemLines, Error> {
-    let start: Option<Value> = after.map(|key| key.parse().unwrap_or_else(|_| key.into()));
+) -> Result<ItemLines> {
+    // The node refuses a damaged key from a checkpoint.
+    let start = after.map(|key| json_tree::parse(key.as_bytes()).unwrap_or_else(|_| key.into()));
     let request = json!({"TableName": table, "ConsistentRead": true, "ExclusiveStartKey": start});
 
     let mut backoff = Backoff::new(patience);
@@ -32,13 +35,19 @@ pub(crate) async fn scan(
         }
     };
 
-    let items = page
-        .get("Items")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
+    // Any other answer would look like the end of the table.
+    let Some(items) = page.get("Items").and_then(Value::as_array) else {
+        return Err(CommandError::Stopped(
+            "the answer to a scan has no `Items`: check that the endpoint is a node of Sterna"
+                .to_owned(),
+        ));
+    };
+
     Ok(ItemLines {
-        lines: items.map(|item| format!("{{\"Item\":{item}}}\n")).collect(),
+        lines: items
+            .iter()
+            .map(|item| format!("{{\"Item\":{item}}}\n"))
+            .collect(),
         next: page.get("LastEvaluatedKey").map(Value::to_string),
     })
 }

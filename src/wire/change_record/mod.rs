@@ -1,6 +1,7 @@
 //! Change records: the data format of exports, backups and the change feed.
 
 mod json;
+mod json_text;
 mod table;
 
 use bytes::Bytes;
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use sterna_core::Wall;
 
 pub use json::ChangeRecordJson;
-pub use table::{Json, NewestTable, NewestTables, PrimaryKey, TableChange};
+pub use json_text::Json;
+pub use table::{NewestTable, NewestTables, PrimaryKey, TableChange};
 
 /// The current state of one element of a key. Applying a sequence of records in order is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
 use sterna_core::tables::TableVersion;
 
-use super::{Change, ChangeRecord, ChangeRecordError};
+use super::{Change, ChangeRecord, ChangeRecordError, Json};
 
 /// What a [`ChangeRecord`] says about one generation of a table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,31 +26,6 @@ pub struct PrimaryKey {
     /// The sort key, if the table has one.
     pub sort: Option<Json>,
 }
-
-/// JSON that is kept as text.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Json(Box<RawValue>);
-
-impl Json {
-    /// Serializes a value whose maps have strings as keys.
-    pub fn of(value: &impl Serialize) -> Self {
-        Self(to_raw_value(value).unwrap_or_default())
-    }
-
-    /// The text.
-    pub fn text(&self) -> &str {
-        self.0.get()
-    }
-}
-
-impl PartialEq for Json {
-    fn eq(&self, other: &Self) -> bool {
-        self.text() == other.text()
-    }
-}
-
-impl Eq for Json {}
 
 impl ChangeRecord {
     /// A record about a table.

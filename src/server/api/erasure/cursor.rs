@@ -75,7 +75,7 @@ impl<P> Searches<P> {
 
 impl Cursor {
     pub(super) fn encode(&self) -> String {
-        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
+        URL_SAFE_NO_PAD.encode(sterna_wire::json_tree::encode(self))
     }
 
     /// `names` must be those of the cursor.

@@ -131,7 +131,7 @@ impl Record {
             }
 
             let op = WriteOp::Put {
-                value: serde_json::to_vec(&after).unwrap_or_default().into(),
+                value: sterna_wire::json_tree::encode(&after).into(),
                 context: None,
             };
             let write = |key| Write {

@@ -385,7 +385,6 @@ async fn an_import_takes_the_newest_generation_in_any_order() {
     setup.expect(None, "export - -k tables", "with --all").await;
 }
 
-/// This is why `Cargo.toml` holds serde_json back.
 #[tokio::test]
 async fn an_item_with_a_name_that_serde_json_reserves_comes_back_from_a_backup() {
     let setup = Setup::new().await;

@@ -1,14 +1,16 @@
 //! Reads the commands in the body of a request. A command is a JSON list of its name and its arguments.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use sterna_dispatch::COMMAND_BYTES_MAX;
+use sterna_wire::RawJson;
 
 use crate::api::commands::{Command, size};
 use crate::api::{Budget, ErrorKind};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::{BodyLimit, BufferedBody};
-use crate::http::request::bounded_list::BoundedList;
 use crate::http::request::unread_body::RequestBody;
 use crate::node::Permit;
 
@@ -38,29 +40,30 @@ pub(super) async fn read(
 
 /// Returns the commands, and the memory that they take.
 fn parse(body: &[u8], form: Form) -> Result<(Vec<Command>, usize), Problem> {
+    let body = str::from_utf8(body).map_err(|why| malformed(form, &why))?;
+    let (count, list) = checked_list(body, form)?;
+
     let texts = match form {
-        Form::Single => vec![serde_json::from_slice(body).map_err(|why| malformed(form, &why))?],
-        Form::Pipeline | Form::Transaction => {
-            let list: BoundedList<&RawValue, COMMANDS_MAX> =
-                serde_json::from_slice(body).map_err(|why| malformed(form, &why))?;
-            if list.is_truncated() {
-                let message =
-                    format!("a request may have at most {COMMANDS_MAX} commands: split it");
-                return Err(Problem::new(ErrorKind::TooManyParts, message));
-            }
-            list.items
+        Form::Single => vec![list],
+        Form::Pipeline | Form::Transaction if count > COMMANDS_MAX => {
+            let message = format!("a request may have at most {COMMANDS_MAX} commands: split it");
+            return Err(Problem::new(ErrorKind::TooManyParts, message));
         }
+        Form::Pipeline | Form::Transaction => list.elements().collect(),
     };
 
     let mut commands = Vec::with_capacity(texts.len());
     let mut memory_bytes = 0;
     for text in texts {
-        let arguments: BoundedList<&RawValue, ARGUMENTS_MAX> =
-            serde_json::from_str(text.get()).map_err(|why| malformed(form, &why))?;
-        let command = command(&arguments.items);
+        if !text.get().starts_with('[') {
+            return Err(malformed(form, &"each command must be a list"));
+        }
+
+        let arguments = Vec::from_iter(text.elements().take(ARGUMENTS_MAX + 1));
+        let command = command(&arguments);
 
         memory_bytes += size(command.iter().flatten());
-        if arguments.is_truncated() || memory_bytes > COMMAND_BYTES_MAX {
+        if arguments.len() > ARGUMENTS_MAX || memory_bytes > COMMAND_BYTES_MAX {
             let message =
                 "the commands take more than 16 MiB, with 32 bytes for each argument: split them";
             return Err(Problem::new(ErrorKind::ValueSize, message));
@@ -70,8 +73,16 @@ fn parse(body: &[u8], form: Form) -> Result<(Vec<Command>, usize), Problem> {
     Ok((commands, memory_bytes))
 }
 
+/// Checks that the body is a list, and counts its elements without keeping them.
+fn checked_list(body: &str, form: Form) -> Result<(usize, RawJson<'_>), Problem> {
+    let parsed = RawJson::parse_as::<Vec<IgnoredAny>>(body);
+    let (elements, list) = parsed.map_err(|why| malformed(form, &why))?;
+
+    Ok((elements.len(), list))
+}
+
 /// A wrong argument fails only its own command, because an automatic pipeline joins commands that have nothing to do with each other.
-fn command(arguments: &[&RawValue]) -> Command {
+fn command(arguments: &[RawJson<'_>]) -> Command {
     if arguments.is_empty() {
         return Err("ERR the command is empty: begin it with its name".into());
     }
@@ -91,7 +102,7 @@ fn command(arguments: &[&RawValue]) -> Command {
     parsed.collect()
 }
 
-fn malformed(form: Form, why: &serde_json::Error) -> Problem {
+fn malformed(form: Form, why: &dyn Display) -> Problem {
     let expected = match form {
         Form::Single => r#"a command, such as ["GET", "key"]"#,
         Form::Pipeline | Form::Transaction => r#"a list of commands, such as [["GET", "key"]]"#,

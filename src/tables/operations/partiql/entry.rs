@@ -44,8 +44,8 @@ impl Entry {
         let values: Result<_, _> = parameters.iter().map(Value::from_json).collect();
         let Statement { table, body } = partiql::parse(text, values?)?;
 
-        // Encoding parsed JSON cannot fail. Parsing has sorted the members, whose order may differ when a client repeats a request.
-        let identity = serde_json::to_vec(&(text, parameters)).unwrap_or_default();
+        // Parsing has sorted the members, whose order may differ when a client repeats a request.
+        let identity = sterna_wire::json_tree::encode(&(text, parameters)).into_bytes();
         let entry = Self {
             table: context.resolve(&table)?.to_owned(),
             body,

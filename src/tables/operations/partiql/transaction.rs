@@ -10,7 +10,7 @@ use crate::operations::get::read_cancellation;
 use crate::operations::input::{
     TRANSACTION_ITEMS_MAX, check_distinct, check_length, optional, parse, required,
 };
-use crate::operations::response::{Builder, Response, text};
+use crate::operations::response::{Builder, EncodedItem, Response};
 use crate::operations::write::{Reason, cancel_early, cancellation_for, check_size, token_id};
 use crate::parameters::{Json, array, object, string};
 use crate::partiql::{Body, Select, Write};
@@ -73,7 +73,9 @@ async fn read(
     for ((entry, select), stored) in selects.iter().zip(items) {
         let Found { item, units } = Found::new(select, stored, Freshness::Consistent)?;
         capacity.add(&entry.table, units * TRANSACTION_FACTOR);
-        responses.push(BTreeMap::from_iter(item.map(|item| ("Item", text(&item)))));
+        responses.push(BTreeMap::from_iter(
+            item.map(|item| ("Item", EncodedItem::of(&item))),
+        ));
     }
     Ok(Builder::new()
         .with("Responses", &responses)

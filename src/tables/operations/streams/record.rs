@@ -2,11 +2,10 @@
 
 use serde::Serialize;
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_core::tables::{Shard, StreamEvent, StreamRecord, StreamView, item_size};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::operations::response::{decode, text};
+use crate::operations::response::EncodedItem;
 use crate::parameters::Json;
 use crate::{Error, Item, Value};
 
@@ -32,9 +31,9 @@ struct Change {
     approximate_creation_date_time: u64,
     keys: Item,
     #[serde(skip_serializing_if = "Option::is_none")]
-    old_image: Option<Box<RawValue>>,
+    old_image: Option<EncodedItem>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    new_image: Option<Box<RawValue>>,
+    new_image: Option<EncodedItem>,
     sequence_number: String,
     size_bytes: usize,
     stream_view_type: StreamView,
@@ -62,14 +61,13 @@ impl<'a> Record<'a> {
             .chain(&record.new)
             .map(|it| item_size(it))
             .sum();
-        let image = |item| decode(item).map(|it| text(&it));
 
         let dynamodb = Change {
             approximate_creation_date_time: record.at.0 / 1_000_000,
             size_bytes: keys.size() + image_bytes,
             keys,
-            old_image: record.old.as_deref().map(image).transpose()?,
-            new_image: record.new.as_deref().map(image).transpose()?,
+            old_image: record.old.clone().map(EncodedItem),
+            new_image: record.new.clone().map(EncodedItem),
             sequence_number: names::sequence_number(shard.id, count),
             stream_view_type: shard.view,
         };

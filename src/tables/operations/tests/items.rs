@@ -253,6 +253,48 @@ fn queries_filter_and_project() {
 }
 
 #[test]
+fn the_filter_of_a_local_index_sees_the_fetched_item() {
+    let items = "PutItem {$T, 'Item':{$1, 'g':{'S':'x'}, 'paid':{'BOOL':true}}};
+        PutItem {$T, 'Item':{$2, 'g':{'S':'x'}, 'n':{'N':'7'}}}";
+
+    for read in ["Scan {$T", "Query {$QUERY"] {
+        for select in [
+            "'Select':'ALL_ATTRIBUTES'",
+            "'ProjectionExpression':'p, s, n, paid'",
+        ] {
+            let read = format!("{read}, 'IndexName':'local', {select}, 'FilterExpression'");
+            run(&format!(
+                "{items};
+                {read}:'attribute_not_exists(paid)'}} => {{'Items':[{{$2, 'n':{{'N':'7'}}}}], 'Count':1, 'ScannedCount':2}};
+                {read}:'attribute_exists(paid)'}} => {{'Items':[{{$1, 'paid':{{'BOOL':true}}}}], 'Count':1}}"
+            ));
+        }
+    }
+}
+
+#[test]
+fn no_name_of_an_attribute_has_a_meaning() {
+    let odd = "'$serde_json::private::RawValue'";
+    let attribute = format!("{odd}:{{'M':{{{odd}:{{'S':'1'}}}}}}");
+    let item = format!("{{{attribute}, $1}}");
+    let condition = format!(
+        "'ConditionExpression':'#a <> :a', 'ExpressionAttributeNames':{{'#a':{odd}}},
+        'ExpressionAttributeValues':{{':a':{{'M':{{{odd}:{{'S':'1'}}}}}}}}, 'ReturnValuesOnConditionCheckFailure':'ALL_OLD'"
+    );
+
+    run(&format!(
+        "PutItem {{$T, 'Item':{item}}};
+        BatchWriteItem {{'RequestItems':{{'tab':[{{'PutRequest':{{'Item':{item}}}}}]}}}};
+        TransactWriteItems {{'TransactItems':[{{'Put':{{$T, 'Item':{item}}}}}]}};
+        GetItem {{$T, 'Key':{{$1}}}} => {{'Item':{item}}};
+        BatchGetItem {{'RequestItems':{{'tab':{{'Keys':[{{$1}}]}}}}}} => {{'Responses':{{'tab':[{item}]}}}};
+        TransactGetItems {{'TransactItems':[{{'Get':{{$T, 'Key':{{$1}}}}}}]}} => {{'Responses':[{{'Item':{item}}}]}};
+        ExecuteStatement {{'Statement':'SELECT * FROM tab'}} => {{'Items':[{item}]}};
+        DeleteItem {{$T, 'Key':{{$1}}, {condition}}} => ConditionalCheckFailed"
+    ));
+}
+
+#[test]
 fn pages_and_segments_have_each_item_once() {
     let keyspace = &mut Keyspace::new(4);
     keyspace.run(&put_batch(25));
