@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_command::{CommandError, Result};
+use sterna_command::{CommandError, Result, clock};
 use sterna_core::Consistency;
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
@@ -50,6 +50,8 @@ impl EvictionCheck {
         if self.evicts.is_none() {
             return;
         }
+
+        let now = clock::wall();
         for row in rows {
             let Ok(record) = serde_json::from_str::<ChangeRecord>(&row.item) else {
                 continue;
@@ -63,6 +65,10 @@ impl EvictionCheck {
                 }
                 | Change::Delete(Deletion::Key) => drop(self.elements.remove(&key)),
                 Change::Put { expires: None, .. } if self.evicts == Some(Evicts::Expiring) => {}
+                // A collection that has expired in the file is not missing.
+                Change::Put {
+                    expires: Some(at), ..
+                } if *at <= now => {}
                 Change::Put { content, .. } => {
                     if let Some(element) = written_element(content) {
                         self.elements.entry(key).or_default().insert(element);

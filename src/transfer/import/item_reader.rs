@@ -8,12 +8,13 @@ use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
 use super::csv_items::CsvItems;
 use super::document_table::Entry;
 use super::documents::{Documents, tables_in};
-use super::json_items::JsonItems;
+use super::json_items::{ItemWrite, JsonItems};
 use super::layout::{Content, Layout, Notes};
 use super::manifest::DataFile;
 use super::repeated_keys::RepeatedKeys;
 use super::source::{Record, Source};
 use super::target_table::TargetTable;
+use crate::format::Fields;
 use crate::tables::row_key;
 
 /// The lines of each file are numbered from a multiple of this on, so that one number names both.
@@ -38,6 +39,8 @@ pub(super) struct ItemReader {
     documents: Documents,
     repeated: RepeatedKeys,
     deletions: u64,
+    /// Whether a record was malformed. It may have been the beginning of a document.
+    may_be_in_document: bool,
 }
 
 impl OpenFile {
@@ -78,6 +81,7 @@ impl ItemReader {
             items: JsonItems::new(table),
             repeated: RepeatedKeys::default(),
             deletions: 0,
+            may_be_in_document: false,
         })
     }
 
@@ -179,10 +183,17 @@ impl ItemReader {
             return self.items.convert(&item, notes).map(Some);
         }
 
+        if self.may_be_in_document && ItemWrite::of_request(&Fields::read(text)?).is_some() {
+            return Err(
+                "this request follows a malformed record, so it may belong to another table: correct that record".to_owned(),
+            );
+        }
+
         // What has the key of the table is an item, whatever its other attributes look like.
         match self.items.convert(text, notes) {
             Ok(change) => Ok(Some(change)),
             Err(reason) => {
+                self.may_be_in_document |= Fields::read(text).is_err();
                 self.documents.add(line, tables_in(text)?.ok_or(reason)?);
                 Ok(None)
             }

@@ -168,6 +168,72 @@ fn requests_put_and_delete_in_their_order() {
     }
 }
 
+/// A file for three tables, with one request in each line. Those of the other tables would delete `a` and `b`.
+const THREE_TABLES: &str = r#"{"users": [
+{"DeleteRequest": {"Key": {"id": {"S": "x"}}}},
+{"DeleteRequest": {"Key": {"id": {"S": "a"}}}}
+], "orders": [
+{"PutRequest": {"Item": {"id": {"S": "c"}}}}
+], "carts": [
+{"DeleteRequest": {"Key": {"id": {"S": "b"}}}}
+]}
+"#;
+
+#[test]
+fn a_document_with_a_comma_too_many_is_refused_with_line_and_column() {
+    assert_eq!(Import::of(THREE_TABLES).ids(), "c");
+
+    let text = THREE_TABLES.replace("\n], \"carts", ",\n], \"carts");
+    assert_contains(&Import::with("", &text).unwrap_err(), "line 6 column 1");
+
+    let line = text.replace('\n', "");
+    assert_contains(&Import::with("", &line).unwrap_err(), "line 1 column 1");
+}
+
+#[test]
+fn no_slip_in_a_document_lets_the_requests_of_other_tables_through() {
+    let mut slips = Vec::new();
+    for position in 0..THREE_TABLES.len() {
+        let (before, after) = THREE_TABLES.split_at(position);
+
+        slips.push(format!("{before}{}", after.split_at(1).1));
+        slips.extend(
+            ",:\"{}[]"
+                .chars()
+                .map(|extra| format!("{before}{extra}{after}")),
+        );
+    }
+
+    // The first value of a file decides how the others are read.
+    for first in [
+        String::new(),
+        format!("{}\n", item("c")),
+        format!("{:#}\n", item("c")),
+    ] {
+        for slip in &slips {
+            let text = format!("{first}{slip}");
+            let items = Import::with("", &text).unwrap_or_default().items;
+            assert!(items.iter().all(|it| it.get("deleted").is_none()), "{text}");
+        }
+    }
+}
+
+#[test]
+fn no_name_of_an_attribute_has_a_meaning() {
+    let name = "$serde_json::private::RawValue";
+    let tagged = json!({name: {"M": {name: {"S": "1"}}}, "id": {"S": "a"}});
+
+    for text in [
+        tagged.to_string(),
+        json!({name: {name: "1"}, "id": "a"}).to_string(),
+        json!({"Items": [tagged]}).to_string(),
+        json!({"orders": [{"PutRequest": {"Item": tagged}}]}).to_string(),
+        model(&json!([{"TableName": "orders", "TableData": [tagged]}])),
+    ] {
+        assert_eq!(json!(Import::of(&text).items), json!([tagged]), "{text}");
+    }
+}
+
 #[test]
 fn a_table_may_be_named_like_other_things_that_an_import_knows() {
     for name in ["Items", "Item", "id", "DataModel"] {
@@ -334,6 +400,9 @@ fn a_short_line_that_may_be_no_item_is_an_error() {
         ("", "id,v,w\na,,\nb;1;2", 1),
         ("", "id,v,w\na,,\nb,1,2,3", 1),
         ("", "v,w,id\n,,a\n1,2", 1),
+        // Footers.
+        ("", "id,v,w\na,,\nTotal,12\n", 1),
+        ("", "id,v,w\na,,\n\nTax,2\nTotal,12\n(1 row)\n\n", 3),
         // The file was cut off.
         ("", "id,v,w\na,,\nb,1", 1),
         // A joined file with other columns.
@@ -346,4 +415,15 @@ fn a_short_line_that_may_be_no_item_is_an_error() {
         assert_eq!(import.items, [item("a")], "{text}");
         assert_eq!(import.errors.len(), errors, "{text}");
     }
+}
+
+#[test]
+fn only_the_last_five_short_lines_count_as_a_footer() {
+    let import = Import::of("id,v,w\na,1\nb,1\nc,1\nd,1\ne,1\nf,1\n");
+
+    assert_eq!((import.items.len(), import.errors.len()), (1, 5));
+    assert_contains(
+        &import.errors[0],
+        "line 3: the file ends with a line that lacks cells",
+    );
 }

@@ -5,8 +5,9 @@ use std::io::{self, BufRead as _, BufReader, Cursor, Read as _};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use serde_json::value::RawValue;
+use sterna_wire::RawJson;
 
+use super::brackets::{are_paired, is_continued};
 use super::hints::{path_inside, path_to, refuse_table, shell_word};
 use super::layout::{Content, Layout, Notes, Text};
 use super::quote_check::RECORD_BYTES_MAX;
@@ -39,6 +40,11 @@ const ENVELOPE_FIELDS: [&str; 12] = [
 pub(super) const IF_PLAIN: &str = "If they are plain text, put each record in a line of its own, as `jq -c '.[]'` does \
                                    with an array, and import that";
 
+/// Why nothing is read after a record; see [`super::brackets`].
+const CONTINUED: &str = "a record begins here, and does not end in its line. The rest of the file was not read: correct the record, or put \
+                         each into one line, as `jq -c` does";
+const UNPAIRED: &str = "the brackets do not match, so the rest of the file was not read: correct it, and repeat the import";
+
 /// A JSON file.
 pub(super) struct JsonReader {
     reader: BufReader<Text>,
@@ -53,12 +59,14 @@ pub(super) struct JsonReader {
     envelope: Vec<u8>,
     /// The line of the last envelope, if that says that the scan of a table goes on.
     unfinished_scan: Option<u64>,
+    /// Whether a malformed record has hidden where the next one begins.
+    is_lost: bool,
 }
 
 /// How the objects are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
-    /// One object per line. After a malformed one, reading continues with the next line.
+    /// One object per line. After a malformed one, reading continues with the next line, unless that seems to belong to it.
     Lines,
     /// In arrays, or one after the other.
     Objects {
@@ -73,6 +81,8 @@ impl Form {
     /// Detects the form from the beginning of a file. Refuses the file if its first record needs another option.
     pub(super) fn of(begin: &str, layout: &Layout) -> Result<Self, String> {
         refuse_table(begin, &layout.key)?;
+        check_first_value(begin, layout)?;
+
         let form = Self::detect(begin, &layout.key);
         match JsonReader::of_text(begin, form).next(layout, &mut Notes::default()) {
             // Later lines may have the field.
@@ -91,8 +101,7 @@ impl Form {
             arrays: 0,
             has_envelopes,
         };
-        let values = || serde_json::Deserializer::from_str(begin).into_iter::<&RawValue>();
-        let mut whole = values().map_while(Result::ok).peekable();
+        let mut whole = RawJson::sequence(begin).map_while(Result::ok).peekable();
         let has_envelopes = match whole.peek() {
             Some(_) => whole.all(|value| is_envelope(value.get(), key) == Ok(true)),
             None if is_truncated(begin.as_bytes()) => {
@@ -103,18 +112,49 @@ impl Form {
         if has_envelopes {
             return objects(true);
         }
-        let mut values = values();
-        let end = match values.next() {
-            Some(Ok(_)) => values.byte_offset(),
-            Some(Err(error)) if error.is_eof() => begin.len(),
-            Some(Err(_)) | None => 0,
+
+        let first = match RawJson::sequence(begin).next() {
+            Some(Ok(first)) => first.get(),
+            Some(Err(error)) if error.is_eof() => begin.trim_ascii(),
+            Some(Err(_)) | None => "",
         };
-        let first = begin.get(..end).unwrap_or_default().trim_ascii();
         if begin.trim_ascii_start().starts_with('[') || first.contains('\n') {
             objects(false)
         } else {
             Self::Lines
         }
+    }
+
+    /// Why the record after this one cannot be found, if that is so.
+    fn hides_next_record(self, text: &str) -> Option<&'static str> {
+        match self {
+            Self::Lines => is_continued(text).then_some(CONTINUED),
+            Self::Objects { .. } => {
+                // What stands between objects is a value of its own, or else the rest of an object that has ended too early.
+                let is_rest = !text.starts_with('{') && RawJson::parse(text).is_err();
+                (is_rest || !are_paired(text)).then_some(UNPAIRED)
+            }
+        }
+    }
+}
+
+/// Refuses a file whose first value is malformed, unless that is just one bad line among records.
+fn check_first_value(begin: &str, layout: &Layout) -> Result<(), String> {
+    let begin_of_value = begin.trim_ascii_start();
+    let first_line = begin_of_value.lines().next().unwrap_or_default();
+
+    // Each element of an array is checked by itself. With a table, even one line may be the beginning of a document.
+    let may_have_lines = layout.table.is_some() || is_continued(first_line);
+    if begin_of_value.starts_with('[') || !may_have_lines {
+        return Ok(());
+    }
+
+    match RawJson::sequence(begin).next() {
+        // `begin` may end before the file does.
+        Some(Err(error)) if !error.is_eof() => Err(format!(
+            "is not valid JSON: {error}. Nothing was written: correct it, and repeat the import"
+        )),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -170,6 +210,7 @@ impl JsonReader {
             text: Vec::new(),
             envelope: Vec::new(),
             unfinished_scan: None,
+            is_lost: false,
         }
     }
 
@@ -190,6 +231,10 @@ impl JsonReader {
         layout: &Layout,
         notes: &mut Notes,
     ) -> io::Result<Option<(u64, Content)>> {
+        if self.is_lost {
+            return Ok(None);
+        }
+
         loop {
             self.text.clear();
             let line = match self.form {
@@ -203,9 +248,17 @@ impl JsonReader {
                     .take()
                     .map(|line| (line, Err(reason.to_owned()))));
             };
+
+            // The last record hides nothing, and its own error says more.
+            let has_more = !self.reader.fill_buf()?.is_empty();
             let text = String::from_utf8_lossy(&self.text);
             let is_utf8 = matches!(text, Cow::Borrowed(_));
             let text = text.trim_start_matches('\u{feff}').trim_ascii();
+            if has_more && let Some(reason) = self.form.hides_next_record(text) {
+                self.is_lost = true;
+                return Ok(Some((line, Err(reason.to_owned()))));
+            }
+
             let is_envelope = match self.form {
                 Form::Objects {
                     arrays: 0,
@@ -427,7 +480,7 @@ fn record(text: &str, form: Form, layout: &Layout, notes: &mut Notes) -> Content
     Ok((key, value))
 }
 
-fn key(path: &str, value: &RawValue) -> Result<Bytes, String> {
+fn key(path: &str, value: RawJson<'_>) -> Result<Bytes, String> {
     if let Some(bytes) = binary(path, value)?.or(blob(value)?) {
         return Ok(bytes);
     }
@@ -443,7 +496,7 @@ fn key(path: &str, value: &RawValue) -> Result<Bytes, String> {
 }
 
 /// The bytes of a field `$binary`, as mongoexport writes it.
-fn binary(path: &str, value: &RawValue) -> Result<Option<Bytes>, String> {
+fn binary(path: &str, value: RawJson<'_>) -> Result<Option<Bytes>, String> {
     if !path.ends_with("$binary") {
         return Ok(None);
     }

@@ -3,6 +3,7 @@
 //! Records are written in rounds. A round is complete before the next one is read, so that the last record of a key wins,
 //! and a checkpoint is one number. If a round has several records of a key, only the last is sent.
 
+mod brackets;
 mod csv_items;
 mod document_table;
 mod documents;
@@ -329,24 +330,27 @@ impl ImportArgs {
             let message = format!("{error}\n{done} records are done{how}");
             return Err(CommandError::Stopped(message));
         }
+
+        let mut shortfall = None;
         if evicts.is_some() {
             let feed = Feed::new(&sender.client, status, name, START, self.patience)?;
-            match eviction_check
-                .delete_incomplete(feed.within_region(), &sender)
-                .await
-            {
-                Ok(0) => {}
-                Ok(count) => writeln!(
-                    notes,
-                    "note: {count} collections are missing: the cache had no room for them, or they have expired"
-                )?,
-                // A token that may only write can import, too.
-                Err(error) => writeln!(
-                    notes,
-                    "note: if the cache was full, collections may lack parts. To find out has failed: {error}"
-                )?,
-            }
+            let missing = eviction_check.delete_incomplete(feed.within_region(), &sender);
+
+            shortfall = match missing.await {
+                Ok(0) => None,
+                Ok(count) => Some(format!(
+                    "{count} collections are missing: the cache had no room for them, or they have expired meanwhile"
+                )),
+                // A token that may only write gets here.
+                Err(error) => Some(format!(
+                    "if the cache was full, collections may lack parts. To find out has failed: {error}"
+                )),
+            };
         }
+        if let Some(shortfall) = &shortfall {
+            writeln!(notes, "{shortfall}")?;
+        }
+
         if let Some(files) = &tracker.files {
             if tracker.progress.errors == 0 {
                 checkpoint::remove(&files.errors_path)?;
@@ -372,7 +376,11 @@ impl ImportArgs {
         for note in source.notes.texts {
             writeln!(notes, "note: {note}")?;
         }
-        self.report(out, &tracker, written_before, start.elapsed())
+
+        self.report(out, &tracker, written_before, start.elapsed())?;
+        Ok(Exit::success_if(
+            tracker.progress.errors == 0 && shortfall.is_none(),
+        ))
     }
 
     /// Imports a snapshot, or else from the server that the argument names.
@@ -567,7 +575,7 @@ impl ImportArgs {
         tracker: &Tracker<'_>,
         written_before: u64,
         elapsed: Duration,
-    ) -> Result<Exit> {
+    ) -> Result<()> {
         let Progress {
             written,
             replaced,
@@ -596,7 +604,7 @@ impl ImportArgs {
                 writeln!(out, "errors are listed in {}", files.errors_path.display())?;
             }
         }
-        Ok(Exit::success_if(errors == 0))
+        Ok(())
     }
 }
 

@@ -5,8 +5,8 @@ use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::Path;
 
 use indicatif::ProgressBar;
-use serde_json::value::RawValue;
 use sterna_command::{CommandError, Result};
+use sterna_wire::RawJson;
 use sterna_wire::change_record::ChangeRecordJson;
 
 use super::hints::{format_option, not_utf8, pairs, shell_word};
@@ -204,8 +204,7 @@ impl Source {
 
 /// Whether the text is empty, or begins with a [`ChangeRecordJson`] that has no other fields.
 fn begins_with_change_record(text: &str) -> bool {
-    let mut records = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
-    let Some(first) = records.next() else {
+    let Some(first) = RawJson::sequence(text).next() else {
         return true;
     };
     let count = |text: &str| Fields::read(text).map(|fields| fields.0.len()).ok();
@@ -461,6 +460,26 @@ mod tests {
             "ndjson id => [{\"id\": 1 2}] => 1 ! not a JSON object",
             "ndjson id.S id.S => { \"Items\": [{\"id\":{\"S\":\"a\"}}], \"Count\": 1} => 1 a=a",
             "ndjson Count Items => {\"Items\":[{}],\"Count\":1} => 1 1=[{}]",
+        ]);
+    }
+
+    #[test]
+    fn objects_inside_a_malformed_record_do_not_become_records() {
+        check_all(&[
+            "ndjson id id => {\"id\":1,\"parts\":[\n{\"id\":2}\n,]} => ! FILE is not valid JSON: expected value at line 3 column 2",
+            "ndjson id id => {\"id\":1}\n{\"id\":2,\"parts\":[\n{\"id\":3}\n]} => 1 1=1 => 2 ! a record begins here, and does not end",
+            "ndjson id id => [{\"id\":1}},\"parts\":[{\"id\":2}]}] => 1 1=1 => 1 ! the brackets do not match",
+            "ndjson id id => [{\"id\":1,\"parts\":[{}}},{\"id\":2}]}] => 1 ! the brackets do not match",
+            // These leave no doubt where the next record begins.
+            "ndjson id id => {\"id\":\"cut\n{\"id\":2} => 1 ! not a JSON object => 2 2=2",
+            "ndjson id id => [{\"id\":NaN},{\"id\":2}] => 1 ! not a JSON object => 1 2=2",
+        ]);
+    }
+
+    #[test]
+    fn no_name_of_a_field_has_a_meaning() {
+        check_all(&[
+            r#"ndjson id v => {"id":1,"v":{"$serde_json::private::RawValue":"2"}} => 1 1={"$serde_json::private::RawValue":"2"}"#,
         ]);
     }
 

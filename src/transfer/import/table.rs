@@ -1,5 +1,6 @@
 //! Reads the records of a CSV or TSV file.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
@@ -14,10 +15,13 @@ use crate::format::Format;
 
 /// Characters of a column that are shown in a message.
 const PRINTED_MAX: usize = 40;
+/// How many short lines at the end of a file can be a footer, such as those for a subtotal, a tax and a total.
+const FOOTER_LINES_MAX: usize = 5;
 const IN_QUOTES: &str = "some columns were stored with the quotes around them. If a spreadsheet wrote the file, import it \
                          again with --format csv --delimiter tab";
 
 /// A CSV or TSV file.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Table {
     reader: csv::Reader<QuoteCheck<Text>>,
     dialect: Dialect,
@@ -33,9 +37,29 @@ pub(super) struct Table {
     repeated_header: Option<u64>,
     /// Whether a note says that a record may be a header.
     has_noted_header: bool,
+    /// Whether a note names the first short record.
+    has_noted_short: bool,
     short_records: ShortRecords,
+    /// The records that are read, but not yet returned. Only the end of the file shows whether short ones are its footer.
+    held: VecDeque<HeldRecord>,
     /// `None` if an option says what a backslash means.
     backslashes: Option<Backslashes>,
+}
+
+struct HeldRecord {
+    line: u64,
+    content: Content,
+    shape: Shape,
+}
+
+/// How the cells of a record fill the columns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    Full,
+    /// Cells are missing, but the line ends with a delimiter, as no footer does.
+    OpenEnded,
+    /// Cells are missing, as in `Total,12`.
+    Short,
 }
 
 /// What becomes of a record with fewer cells than there are columns.
@@ -44,8 +68,6 @@ enum ShortRecords {
     Refused,
     /// An item may lack attributes, so the missing cells count as empty.
     Accepted,
-    /// They are accepted, and a note names the first.
-    Noted,
 }
 
 /// Evidence on whether the file uses backslash escapes.
@@ -158,10 +180,12 @@ impl Table {
             not_utf8,
             repeated_header: None,
             has_noted_header: false,
+            has_noted_short: false,
             short_records: match layout.table {
                 Some(_) => ShortRecords::Accepted,
                 None => ShortRecords::Refused,
             },
+            held: VecDeque::new(),
             backslashes: layout.escapes.is_none().then(Backslashes::default),
         })
     }
@@ -185,6 +209,69 @@ impl Table {
         layout: &Layout,
         notes: &mut Notes,
     ) -> io::Result<Option<(u64, Content)>> {
+        // An item may lack attributes, so only with a table can a footer pass for a record.
+        let may_be_footer = |it: &HeldRecord| {
+            layout.table.is_some() && (it.shape == Shape::Short || it.content.is_err())
+        };
+
+        while self.held.len() <= FOOTER_LINES_MAX && self.held.iter().all(may_be_footer) {
+            let Some((line, content)) = self.read(layout, notes)? else {
+                self.refuse_footer();
+                break;
+            };
+
+            let shape = self.shape();
+            self.held.push_back(HeldRecord {
+                line,
+                content,
+                shape,
+            });
+        }
+
+        let Some(HeldRecord {
+            line,
+            content,
+            shape,
+        }) = self.held.pop_front()
+        else {
+            return Ok(None);
+        };
+        if shape != Shape::Full
+            && content.is_ok()
+            && !std::mem::replace(&mut self.has_noted_short, true)
+        {
+            notes.add(&format!(
+                "line {line} has fewer cells than there are columns. All such lines became items that lack the last attributes"
+            ));
+        }
+        Ok(Some((line, content)))
+    }
+
+    fn shape(&self) -> Shape {
+        let last = self.record.iter().next_back().unwrap_or_default();
+
+        if self.record.len() >= self.names.len() {
+            Shape::Full
+        } else if last.trim_ascii().is_empty() {
+            Shape::OpenEnded
+        } else {
+            Shape::Short
+        }
+    }
+
+    /// Turns the held records into errors, because the file has ended after them.
+    fn refuse_footer(&mut self) {
+        for record in self.held.iter_mut().filter(|it| it.content.is_ok()) {
+            record.content = Err(
+                "the file ends with a line that lacks cells, like a footer with a total: remove it, or if it is an item, put a \
+                 delimiter after its last cell"
+                    .to_owned(),
+            );
+        }
+    }
+
+    /// Like [`Self::next`], but without regard to what follows the record.
+    fn read(&mut self, layout: &Layout, notes: &mut Notes) -> io::Result<Option<(u64, Content)>> {
         loop {
             let read = self.reader.read_byte_record(&mut self.record)?;
             let begin = self.reader.get_mut().records.pop_front();
@@ -208,8 +295,7 @@ impl Table {
                 None => {
                     self.look_for_header(line, notes);
                     self.look_for_quotes_and_escapes(line, notes)?;
-                    self.check_length(line, layout, notes)
-                        .and_then(|()| self.content())
+                    self.check_length(layout).and_then(|()| self.content())
                 }
             };
             return Ok(Some((line, content)));
@@ -292,12 +378,7 @@ impl Table {
     }
 
     /// Refuses a record with more or fewer cells than there are columns, unless it is an item that only lacks its last attributes.
-    fn check_length(
-        &mut self,
-        line: u64,
-        layout: &Layout,
-        notes: &mut Notes,
-    ) -> Result<(), String> {
+    fn check_length(&mut self, layout: &Layout) -> Result<(), String> {
         let (found, wanted) = (self.record.len(), self.names.len());
         if found == wanted {
             return Ok(());
@@ -312,13 +393,6 @@ impl Table {
         let is_short = found < wanted && self.short_records != ShortRecords::Refused;
         let may_be_cut_off = self.reader.get_ref().lacks_last_line_end();
         if is_short && found > 1 && !may_be_cut_off {
-            if self.short_records == ShortRecords::Accepted {
-                self.short_records = ShortRecords::Noted;
-                notes.add(&format!(
-                    "line {line} has fewer cells than there are columns. All such lines became items that lack the last attributes. Check that \
-                     none is a footer, or the rest of a cell that lacks its quotes"
-                ));
-            }
             return Ok(());
         }
 
