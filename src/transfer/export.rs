@@ -8,26 +8,26 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_client::Error;
 use sterna_client::internal::{Page, keyspace_path};
 use sterna_command::backoff::{Backoff, interrupted};
 use sterna_command::listing::{Listing, ListingArgs};
+use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{KeyspaceName, NodeArgs, duration};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
-use sterna_wire::Blob;
-use sterna_wire::json::Item;
+use sterna_wire::json::{Item, Status};
+use sterna_wire::{Blob, RawJson};
 use tokio::time::Instant;
 
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::confined::check_is_inside;
-use crate::feed::{Feed, START};
+use crate::feed::{Feed, START, find_keyspace};
 use crate::format::{Fields, Format};
 use crate::migrate::{EndpointArgs, Target};
 use crate::tables::has_tables;
 use crate::tables::scan::scan;
-use crate::{checkpoint, migrate, tables};
+use crate::{checkpoint, migrate, other_data, tables};
 
 /// Values per request.
 const PAGE_ROWS: usize = 500;
@@ -41,16 +41,16 @@ const PRINTED_MAX: usize = 20;
 /// and value. With --records, only the values are written, as the import of whole records had them.
 ///
 /// The file has all that the region had acknowledged before the export began. Without --all, changes during
-/// the export may be missing. Counters, sets and maps are left out, and so are values with a
-/// time to live, such as locks. Of several concurrent values only the last written is exported.
+/// the export may be missing. Such a file cannot hold counters, collections, other databases of Redis clients, or
+/// times to live. Of several concurrent values it has only the last written.
 ///
 /// With --all, the file has everything that the keyspace had at the end of the export. Counters, members and fields have lines
 /// of their own. What changes during the export has a further line, and the last one counts.
 ///
 /// With --table, each line is an item of that table, as DynamoDB imports it from S3 in the format DYNAMODB_JSON.
 ///
-/// After an interruption, continue with --resume. The progress is in FILE.sterna-export. If values had to be left out,
-/// they are counted and the exit code is 1.
+/// After an interruption, continue with --resume. The progress is in FILE.sterna-export. If anything had to be left out,
+/// the command says what, and the exit code is 1.
 ///
 /// A FILE that ends with .rdb gets all of a keyspace for Redis clients: the token's, or the default one. Redis 7.0 or later and Valkey
 /// start from it. Changes during the export may be missing.
@@ -156,7 +156,7 @@ impl ExportArgs {
         let start = Instant::now();
         let (client, endpoint) = (self.node.regional_client()?, &self.redis_endpoint);
         let target = Target::find(&client, &self.keyspace, endpoint, self.patience).await?;
-        let keys = migrate::export(&target, &self.file, notes).await?;
+        let (keys, exit) = migrate::export(&target, &self.file, notes).await?;
         let (name, seconds) = (&target.keyspace.name, start.elapsed().as_secs_f64());
         if self.json {
             writeln!(out, "{}", json!({"keys": keys, "seconds": seconds}))?;
@@ -166,7 +166,7 @@ impl ExportArgs {
                 "{keys} keys of the keyspace `{name}` exported, {seconds:.1} s"
             )?;
         }
-        Ok(Exit::Success)
+        Ok(exit)
     }
 
     /// Runs the command. `out` gets its results, and `notes` its warnings.
@@ -201,8 +201,8 @@ impl ExportArgs {
         // Unlike the pages, this request is not retried: the export fails at once if no node responds.
         let status = client.status().await?;
         let begin = progress.cursor.as_deref().unwrap_or(START);
-        let mut listing = self.listing.listing(&client).await;
         let keyspace = self.keyspace();
+        let listing = self.listing.listing_of(&client, keyspace).await?;
         check_is_inside(&status, keyspace)?;
         let is_plain = !self.all && self.table.is_none();
         if is_plain && has_tables(&status, keyspace) {
@@ -218,7 +218,7 @@ impl ExportArgs {
         };
         let bytes = progress.bytes;
         // Read the first page before an older file is overwritten.
-        let mut text = self.next(&mut listing, &mut feed, &mut progress).await?;
+        let mut text = self.next(&listing, &mut feed, &mut progress).await?;
         let opened = (!is_output).then(|| open_at(&self.file, bytes));
         let mut file = opened.transpose()?;
         let bar = match &file {
@@ -247,7 +247,7 @@ impl ExportArgs {
                 break;
             }
             let next = tokio::select! {
-                text = self.next(&mut listing, &mut feed, &mut progress) => text.map_err(|error| error.to_string()),
+                text = self.next(&listing, &mut feed, &mut progress) => text.map_err(|error| error.to_string()),
                 () = &mut interrupt => Err("interrupted".to_owned()),
             };
             let how = if has_checkpoint {
@@ -257,6 +257,16 @@ impl ExportArgs {
             };
             text = next.map_err(|reason| CommandError::Stopped(format!("{reason}{how}")))?;
         }
+
+        let mut omission = None;
+        if is_plain {
+            bar.set_message(format!("{} rows; looking for other data", progress.rows));
+            omission = tokio::select! {
+                omission = Box::pin(self.omission(&listing, &status)) => omission,
+                () = &mut interrupt => Some("the search for data other than values was interrupted".to_owned()),
+            };
+        }
+
         bar.finish_and_clear();
         if has_checkpoint {
             checkpoint::remove(&path)?;
@@ -264,14 +274,35 @@ impl ExportArgs {
         } else if progress.skipped > 0 {
             progress.report(notes, start.elapsed(), self.json)?;
         }
+
         progress.write_notes(notes)?;
-        if is_plain {
-            writeln!(
-                notes,
-                "note: only plain values are exported, not the counters, sets and maps of `{keyspace}`: --all exports everything"
-            )?;
+        if let Some(omission) = &omission {
+            writeln!(notes, "{omission}")?;
         }
-        Ok(Exit::success_if(progress.skipped == 0))
+        Ok(Exit::success_if(
+            progress.has_all_values() && omission.is_none(),
+        ))
+    }
+
+    /// Says what the keyspace has beside its values, or why that is not known.
+    async fn omission(&self, listing: &Listing, status: &Status) -> Option<String> {
+        let keyspace = self.keyspace();
+        let search = async {
+            let policy = policy_of(find_keyspace(status, keyspace)?);
+            let feed = Feed::new(&listing.client, status, keyspace, START, self.patience)?;
+            other_data::find(feed.within_region(), policy).await
+        };
+
+        match search.await {
+            Ok(found) => found.map(|example| {
+                format!(
+                    "the export has only the plain values of `{keyspace}`, but {example}. All such data was left out: --all exports everything"
+                )
+            }),
+            Err(error) => Some(format!(
+                "the export has only the plain values of `{keyspace}`, and to find out whether it has other data has failed: {error}"
+            )),
+        }
     }
 
     fn keyspace(&self) -> &str {
@@ -320,7 +351,7 @@ impl ExportArgs {
     /// Reads the next page, and returns it as text in the format of the file.
     async fn next(
         &self,
-        listing: &mut Listing,
+        listing: &Listing,
         feed: &mut Option<Feed>,
         progress: &mut Progress,
     ) -> Result<Vec<u8>> {
@@ -352,7 +383,7 @@ impl ExportArgs {
     }
 
     /// Reads the next page of values, with retries.
-    async fn page(&self, listing: &mut Listing, progress: &Progress) -> Result<Page<Item>, Error> {
+    async fn page(&self, listing: &Listing, progress: &Progress) -> Result<Page<Item>, Error> {
         let path = keyspace_path("kv", self.keyspace.name()) + "?values=true";
         let mut backoff = Backoff::new(self.patience);
         loop {
@@ -410,6 +441,10 @@ impl Progress {
         Ok(text)
     }
 
+    fn has_all_values(&self) -> bool {
+        self.skipped == 0 && (self.expiring == 0 || self.job.expiring)
+    }
+
     /// Escapes or counts the cells that a spreadsheet would run.
     fn check_formulas(&mut self, mut cells: Vec<String>) -> Vec<String> {
         for cell in cells.iter_mut().filter(|cell| is_formula(cell)) {
@@ -428,7 +463,7 @@ impl Progress {
             let what = if self.job.expiring {
                 "exported without it"
             } else {
-                "left out: --expiring exports them, too"
+                "left out: --expiring exports them, too, and --all also keeps their times"
             };
             writeln!(
                 notes,
@@ -493,7 +528,7 @@ impl Progress {
         if let Some((name, _)) = fields.0.iter().find(|(name, _)| !names.contains(name)) {
             return Err(format!("column `{name}` is not in the first record"));
         }
-        let cell = |name| match fields.find(name)?.map(RawValue::get) {
+        let cell = |name| match fields.find(name)?.map(RawJson::get) {
             None | Some("null") => Ok(String::new()),
             Some(text) if text.starts_with('"') => {
                 serde_json::from_str(text).map_err(|error| error.to_string())

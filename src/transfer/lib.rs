@@ -13,6 +13,7 @@ pub mod feed;
 mod format;
 mod import;
 mod migrate;
+mod other_data;
 mod page_limit;
 pub mod sender;
 pub mod tables;

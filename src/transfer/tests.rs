@@ -366,8 +366,6 @@ async fn whoever_follows_the_hints_gets_the_values() {
 #[tokio::test]
 async fn what_is_not_copied_is_said_on_the_error_stream() {
     let setup = Setup::new().await;
-    let note = setup.notes("export @a.ndjson --json").await;
-    assert_contains(&note, "not the counters, sets and maps of `default`");
     for (file, text) in [
         (
             "a.ndjson",

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressFinish};
 use sterna_client::internal::redis::error_of;
 use sterna_command::signals::stop_signal;
-use sterna_command::{CommandError, Result};
+use sterna_command::{CommandError, Exit, Result};
 use sterna_core::evaluation::Reply;
 use sterna_wire::rdb::{self, ExpiringHash, Hazard, Kind, StreamWriter, quoted};
 
@@ -29,8 +29,13 @@ const LARGE_HASH: ExpiringHash = ExpiringHash { earliest: 1 };
 /// The name, the value and the deadline of a field.
 type Field = (Bytes, Bytes, Option<u64>);
 
-/// Writes all keys to a file, which appears only when it is complete. Returns their number.
-pub(crate) async fn export(target: &Target, path: &Path, notes: &mut dyn Write) -> Result<u64> {
+/// Writes all keys to a file, which appears only when it is complete. Returns their number, and a negative result if Redis would
+/// mishandle some of them.
+pub(crate) async fn export(
+    target: &Target,
+    path: &Path,
+    notes: &mut dyn Write,
+) -> Result<(u64, Exit)> {
     if path.exists() && !path.is_file() {
         return Err(CommandError::usage("a snapshot must be a regular file"));
     }
@@ -57,10 +62,10 @@ pub(crate) async fn export(target: &Target, path: &Path, notes: &mut dyn Write) 
     // If the file cannot be removed, the first error says more.
     let warnings = written.inspect_err(|_| drop(fs::remove_file(&partial)))?;
     fs::rename(&partial, path).map_err(CommandError::file("create", path))?;
-    for warning in warnings {
+    for warning in &warnings {
         writeln!(notes, "warning: {warning}")?;
     }
-    Ok(exporter.keys)
+    Ok((exporter.keys, Exit::success_if(warnings.is_empty())))
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]

@@ -186,13 +186,17 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     assert_eq!(client.call("AUTH cache any"), "OK");
     let succeed = |command: &str| cluster.succeed(NODES[0], command);
     let mut whole = 0;
-    for (save, load) in [
-        ("backup backups", "restore backups -k plain --as cache"),
-        ("export all.ndjson -k plain", "import all.ndjson -k cache"),
-        ("export all.rdb -k plain", "import all.rdb -k cache"),
+    for (save, load, code) in [
+        ("backup backups", "restore backups -k plain --as cache", 1),
+        (
+            "export all.ndjson --all -k plain",
+            "import all.ndjson -k cache",
+            1,
+        ),
+        ("export all.rdb -k plain", "import all.rdb -k cache", 0),
     ] {
         succeed(save);
-        succeed(load);
+        cluster.expect(code, NODES[0], load);
         whole += count_whole(&mut client);
         assert_eq!(client.call("FLUSHALL"), "OK");
         until("the cache is empty", async || {
@@ -214,7 +218,7 @@ async fn a_restore_or_import_into_a_small_cache_leaves_no_part_of_a_key() {
     assert_eq!(client.call("AUTH plain any"), "OK");
     assert_eq!(client.call("FLUSHALL"), "OK");
     assert_eq!(client.call("HSET h3 f v"), "1");
-    succeed("export one.ndjson -k plain");
+    succeed("export one.ndjson --all -k plain");
     cluster.run(NODES[0], "import one.ndjson -k cache");
     assert_eq!(client.call("AUTH cache any"), "OK");
     assert_eq!(client.call("EXISTS h3"), "1");

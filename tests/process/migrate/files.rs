@@ -195,7 +195,7 @@ async fn an_export_names_the_streams_that_redis_would_mishandle() {
         us.ok("XLEN late") == Reply::Integer(4)
     })
     .await;
-    let printed = cluster.succeed(NODE, "export back.rdb");
+    let printed = cluster.expect(1, NODE, "export back.rdb");
     let late =
         "\"late\" in database 0: the group \"g\" has a lag of 3, but Redis will deliver only 2";
     assert_has(

@@ -6,7 +6,9 @@ pub(crate) mod data;
 mod files;
 mod fuzz;
 mod live;
+mod omissions;
 mod server;
+mod user_names;
 
 use std::fs;
 
