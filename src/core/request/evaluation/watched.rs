@@ -94,7 +94,6 @@ impl WatchedKey {
 /// The names and versions, as earlier releases send them, and then the points if there are any.
 type SentForm = ExtendedOption<Vec<(Bytes, u64)>, Vec<Option<Bytes>>>;
 
-#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
 pub(super) fn serialize<S: Serializer>(
     watched: &Option<Vec<WatchedKey>>,
     to: S,
