@@ -11,7 +11,7 @@ use crate::harness::lossy_links::LossyLinks;
 use crate::harness::{ProcessCluster, RedisClient, seeded_rng, topology, until, with_ports};
 
 const KEYSPACES: &str = "[[keyspace]]\nname = \"ordinary\"\nmerge = \"redis\"\n\
-    [[keyspace]]\nname = \"strong\"\nmerge = \"redis\"\nstrong = true\nregions = [\"us\"]\n";
+    [[keyspace]]\nname = \"strong\"\nmerge = \"redis\"\nstrong = true\nregions = [\"us\"]\nconfined = false\n";
 
 /// Starts nodes behind relays. Also returns the ports at which they listen.
 async fn start(regions: &[(&str, usize)]) -> (ProcessCluster, LossyLinks, BTreeMap<String, u16>) {
