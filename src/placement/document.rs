@@ -129,13 +129,7 @@ impl<'a> Visit<'a> for Quantities {
     }
 }
 
-/// Whether a file says `founded = true`: its nodes may have data, so an empty one must hear from them before it serves.
-pub fn is_founded(text: &str) -> bool {
-    let document = toml_edit::Document::parse(text);
-    document.is_ok_and(|it| it.get(FOUNDED).and_then(Item::as_bool) == Some(true))
-}
-
-/// The place of `founded` with its comment, and what replaces it. It is about the start of a node, so the cluster does not store it.
+/// The place of `founded` with its comment, and what replaces it. Only earlier releases need that option, and no cluster stores it.
 fn founded_line(table: &Table, text: &str) -> Option<(Range<usize>, Result<String, String>)> {
     let (key, item) = table.get_key_value(FOUNDED)?;
     let start = key.span()?.start;

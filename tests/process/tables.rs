@@ -358,8 +358,7 @@ async fn a_home_without_its_disks_changes_no_table_before_it_has_heard_from_the_
     us.call("DeleteTable", json!({})).await;
     cluster.kill(&["us-1", "eu-1"]);
     cluster.wipe("us-1");
-    cluster.start("us-1");
-    cluster.ready("us-1", 0).await;
+    cluster.begin_alone(&["us-1"]).await;
     // The table would get the generation of the dropped one.
     until("the creation is refused", async || {
         let (status, reply) = us.attempt((1, 1), "CreateTable", declaration());
@@ -381,8 +380,7 @@ async fn a_region_that_may_have_missed_a_growth_creates_no_table_in_several_part
     let eu = Orders::at(&cluster, "eu-1", "wide");
     cluster.kill(&["us-1", "eu-1"]);
     cluster.wipe("eu-1");
-    cluster.start("eu-1");
-    cluster.ready("eu-1", 0).await;
+    cluster.begin_alone(&["eu-1"]).await;
     until("the creation is refused", async || {
         let (status, reply) = eu.attempt((1, 1), "CreateTable", declaration());
         assert_eq!(status, 503, "{reply}");

@@ -4,9 +4,6 @@ region: us-east
 topology: ""
 # The secret with ca.pem, and NODE.pem and NODE.key for each node of the region.
 certsSecret: sterna-certs
-# With true, a pod with an empty volume serves only when it has joined the cluster, or all nodes of the topology are new. `auto` is false
-# for `helm install`, so that the first region can start alone, and true for `helm upgrade`. A change restarts no pod.
-founded: auto
 # The time after which a dead node's replicas are replaced, such as 10m, if `topology` has no `out_after_s`. It needs cluster version 11.
 # A running cluster takes it only from `sterna topology apply`: see "Restarts" in the README.
 outAfter: ""

@@ -1,6 +1,6 @@
 //! Starts and stops the nodes of `sterna dev`, as the topology and the playground demand.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use sterna_command::{CommandError, Result};
 use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
 use sterna_net::wan::Wan;
 use sterna_net::{Identity, PeerName, Pem, make_node};
+use sterna_placement::membership::Roster;
 use sterna_placement::{Revision, Topology};
 use sterna_server::api::Connections;
 use sterna_server::console::{NodeCommand, Playground};
@@ -145,7 +146,8 @@ impl DevCluster {
                     data,
                     cache: CacheSize::DEFAULT.shared_by(topology.nodes().count()),
                     mode: self.mode,
-                    roster: BTreeSet::new(),
+                    // All nodes are in this process, and start together.
+                    roster: Roster::default(),
                     identity: identity(&self.ca, &name)?,
                     server: Options {
                         connections: self.connections.clone(),

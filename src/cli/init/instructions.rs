@@ -20,10 +20,10 @@ pub(super) fn for_new_cluster(
         topology.cluster,
         folder.dir.display()
     )?;
-    if let Some(small) = (topology.regions.iter()).find(|region| region.nodes.len() < 3) {
+    for small in (topology.regions.iter()).filter(|region| region.nodes.len() < 3) {
         writeln!(
             out,
-            "Warning: {} has fewer than three nodes, so every region keeps only one copy of each key, and self-healing cannot work.",
+            "Warning: {} has fewer than three nodes, so it keeps only one copy of each key, and self-healing cannot work there.",
             small.name
         )?;
     }
@@ -31,6 +31,12 @@ pub(super) fn for_new_cluster(
     let nodes = Vec::from_iter(topology.nodes());
     let check = "On all hosts within a minute, check the machines and the network.";
     start(folder, topology, &nodes, check, out)?;
+    if topology.regions.len() > 1 {
+        writeln!(
+            out,
+            "\nThe nodes serve clients when all of them run. To begin with one region alone, start its nodes once with --start-empty."
+        )?;
+    }
 
     writeln!(
         out,
@@ -51,26 +57,7 @@ pub(super) fn for_new_cluster(
     writeln!(
         out,
         "\nApplications, Redis clients and the console need a token:\n  sterna token create --name app --read --write-data"
-    )?;
-    mark_as_founded(folder, out)
-}
-
-/// The first files must let one region start alone. A new machine has no roster, so its file must say `founded = true`.
-fn mark_as_founded(folder: &Folder<'_>, out: &mut dyn Write) -> io::Result<()> {
-    let file = quoted(&folder.topology());
-    // If the command fails, the shell must not have emptied the only topology file.
-    let staged = quoted(&folder.topology().with_added_extension("new"));
-
-    writeln!(
-        out,
-        "\nWhen all nodes run, update their folders, so that a machine that replaces one of them founds no second cluster:"
-    )?;
-    writeln!(out, "  sterna upgrade finish")?;
-    writeln!(
-        out,
-        "  sterna topology get > {staged} && mv {staged} {file}"
-    )?;
-    writeln!(out, "  sterna init --add --dir {}", quoted(folder.dir))
+    )
 }
 
 pub(super) fn for_more_nodes(

@@ -11,7 +11,6 @@ mod roster;
 mod volume;
 pub(super) mod web_pages;
 
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
@@ -26,7 +25,8 @@ use sterna_command::{CommandError, Exit, Result};
 use sterna_core::NodeId;
 use sterna_net::{HttpTls, Identity, small_buffers};
 use sterna_placement as placement;
-use sterna_placement::{Revision, Topology, is_founded};
+use sterna_placement::membership::Roster;
+use sterna_placement::{Revision, Topology};
 use sterna_server::api::{AuditLog, Connections};
 use sterna_server::http::{AllowedHosts, HttpLimits, Options, Security};
 use sterna_server::node::{
@@ -71,15 +71,15 @@ pub(super) struct ServeArgs {
     /// Memory for caching data, in MiB; at least 64. The node needs more beside it: see docs/sizing.md
     #[arg(long, default_value_t = CacheSize::DEFAULT, value_name = "MIB")]
     cache_mib: CacheSize,
-    /// A file outside the data directory, in which the node notes the nodes of its cluster. If it loses its data, it then waits for them
-    /// and does not found a second cluster
+    /// A file outside the data directory, in which the node notes the nodes of its cluster. If it loses its data, it then founds no new
+    /// cluster, even if all other nodes are empty, too
     #[arg(long, value_name = "FILE", env = "STERNA_ROSTER")]
     roster: Option<PathBuf>,
-    /// Like `founded = true` in the topology file: without data, serve only after joining the cluster, or when all nodes are new
-    #[arg(long, env = "STERNA_FOUNDED", value_parser = clap::builder::FalseyValueParser::new())]
-    founded: bool,
+    /// It has no effect. A node may be rolled back to a release that needs it, as long as cluster version 11 is supported
+    #[arg(long = "founded", hide = true)]
+    _founded: bool,
     /// Go on without data that is damaged or lost, even if no other node has a copy. What only this node had is lost.
-    /// It also overrides --roster and --founded: an empty node does not wait for its cluster
+    /// An empty node does not wait for the others, so the first region of a new cluster can begin alone. Use it for one start only
     #[arg(long, group = "mode")]
     start_empty: bool,
     /// Continue after a region has lost a majority of its disks for good. Give this flag to all nodes that still have
@@ -168,18 +168,15 @@ impl ServeArgs {
         }
     }
 
-    /// The nodes that may have the data of the cluster, if this one has none.
-    fn roster(&self, text: &str, file: &Topology) -> Result<BTreeSet<String>> {
-        let roster = self.roster.as_deref().map(roster::read).transpose()?;
-        let mut names = roster.unwrap_or_default();
-        if self.founded || is_founded(text) {
-            names.extend(file.nodes().map(|node| node.name.clone()));
+    /// Whom the node waits for if it has no data.
+    fn roster(&self, file: &Topology) -> Result<Roster> {
+        // The node overwrites the file later, so it is checked in any case.
+        let noted = self.roster.as_deref().map(roster::read).transpose()?;
+        if self.start_empty {
+            return Ok(Roster::default());
         }
 
-        if self.start_empty {
-            names.clear();
-        }
-        Ok(names)
+        Ok(Roster::new(file, noted.unwrap_or_default()))
     }
 
     fn after_removal(&self) -> String {
@@ -278,7 +275,7 @@ impl ServeArgs {
             data: data.clone(),
             cache: self.cache_mib,
             mode: self.mode(),
-            roster: self.roster(&text, &file)?,
+            roster: self.roster(&file)?,
             identity,
             server: Options {
                 security,
@@ -394,7 +391,10 @@ fn open_revision(
         // Peers know this node, and perhaps others, by the addresses in the original file.
         Some(stored) if stored.has_same_topology(&topology) => stored,
         // The node stores the topology when it has learned the cluster version.
-        None if has_no_version(data) => return Ok((topology, first)),
+        None if has_no_version(data) => {
+            let first = first.for_empty_node(&topology);
+            return Ok((topology, first));
+        }
         stored => first.or_stored(stored)?,
     };
     explain_deferred(out, &file.display().to_string(), &revision)?;

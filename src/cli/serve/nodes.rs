@@ -1,6 +1,6 @@
 //! Starts and stops nodes in this process. `dev` starts all nodes of a topology, `serve` one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
@@ -10,6 +10,7 @@ use sterna_command::{CommandError, Result};
 use sterna_core::{Duration, RegionId};
 use sterna_net::wan::{LinkView, Wan};
 use sterna_net::{Identity, bind, direct};
+use sterna_placement::membership::Roster;
 use sterna_placement::{NodeDescriptor, Region, Revision, Topology};
 use sterna_server::Endpoints;
 use sterna_server::http::{LinkControl, Options};
@@ -44,7 +45,7 @@ pub(crate) struct NodeOptions<'a> {
     pub(crate) cache: CacheSize,
     pub(crate) mode: StartMode,
     /// See [`StartOptions::roster`].
-    pub(crate) roster: BTreeSet<String>,
+    pub(crate) roster: Roster,
     pub(crate) identity: Identity,
     /// The options of the servers. [`start`] fills in `links`.
     pub(crate) server: Options,

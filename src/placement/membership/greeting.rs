@@ -40,6 +40,9 @@ pub struct Greeting {
     /// While the cluster has stored no topology: a hash of the sender's file, without the addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) file_hash: Option<u64>,
+    /// The sender is empty, but its roster shows that its cluster has had data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) misses_data: bool,
 }
 
 /// What a peer is to a node. Both find the same, apart from who is the newcomer.
@@ -85,6 +88,12 @@ impl Greeting {
             (false, true) => Relation::PeerIsNew,
             (false, false) => Relation::Foreign,
         }
+    }
+
+    /// Whether both nodes are empty, and one of them knows that their cluster was not. They must not found a new one together.
+    pub(super) fn misses_data_with(&self, peer: &Self) -> bool {
+        let are_empty = self.lineage.is_blank() && peer.lineage.is_blank();
+        are_empty && (self.misses_data || peer.misses_data)
     }
 
     /// Whether the sender has removed the peer, and the peer has neither been added again nor removed the sender.

@@ -18,11 +18,11 @@ pub(super) enum Joining {
     Never(String),
 }
 
-/// Decides for the node `me`, which has run with the topology `file`.
+/// Decides for the node `me`, which has run with the topology `file` at this cluster version.
 pub(super) fn decide(
     me: NodeId,
     lineage: &Lineage,
-    file: &Topology,
+    (file, cluster_version): (&Topology, u16),
     revision: &Revision,
     cluster: &Topology,
 ) -> Joining {
@@ -39,6 +39,19 @@ pub(super) fn decide(
     let can_restart = revision.epoch > 0 || cluster.is_same(file);
     if (may_have_rival_groups || !has_quorum) && lineage.is_blank() && can_restart {
         return Joining::WithoutStore;
+    }
+
+    // Its store may have forms that the nodes of the cluster cannot read, and a cluster version never falls.
+    if cluster_version > revision.cluster_version {
+        if !lineage.is_blank() {
+            return Joining::Never(format!(
+                "it has begun with cluster version {cluster_version}, and the cluster has only {}",
+                revision.cluster_version
+            ));
+        }
+        if can_restart {
+            return Joining::WithoutStore;
+        }
     }
 
     let knows_its_region = has_quorum && region.nodes.iter().all(|node| is_in_file(node.id));

@@ -5,6 +5,7 @@
 mod greeting;
 mod joining;
 mod lineage;
+mod roster;
 mod serving;
 mod split;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use joining::Joining;
 
 pub use greeting::Greeting;
 pub use lineage::{ClusterId, Lineage};
+pub use roster::Roster;
 pub use serving::Hold;
 pub use split::{Member, Side, Split};
 pub use twins::Twin;
@@ -53,6 +55,8 @@ pub struct MembershipConfig {
     pub spare_id: ClusterId,
     /// These nodes may have the data of a cluster, so none is founded before they have answered.
     pub roster: BTreeSet<String>,
+    /// A file outside the data directory shows that the cluster has had data. So none is founded even if all nodes are empty.
+    pub has_had_data: bool,
     /// Whether to wait a moment for other regions: the topology file may lack them, or they may have removed this node.
     pub listens_first: bool,
     /// The node runs only so that its data can be exported.
@@ -254,6 +258,8 @@ impl Membership {
 
         match own.relation(&theirs) {
             Relation::Kin => self.merge(own, &theirs),
+            // The peer then counts as unanswered, which also holds back a node that has no roster of its own.
+            Relation::BothNew if own.misses_data_with(&theirs) => {}
             Relation::BothNew if self.may_merge(own, peer, &theirs) => self.merge(own, &theirs),
             Relation::PeerIsOlder if peer.obstacle.is_none() => {
                 peer.obstacle = self.join(&peer.member, &theirs).err();
@@ -294,7 +300,7 @@ impl Membership {
         match joining::decide(
             me,
             &self.stored.lineage,
-            &self.topology,
+            (&self.topology, self.revision.cluster_version),
             &revision,
             &cluster,
         ) {
@@ -399,7 +405,13 @@ impl Membership {
             theirs.needs_revision(&own, is_neighbour) && own.relation(theirs) == Relation::Kin
         });
         if is_invited && self.is_current() || is_behind {
-            own.revision = serde_json::to_string(&*self.revision).ok();
+            #[expect(
+                clippy::expect_used,
+                reason = "all maps of a revision have keys that JSON can express"
+            )]
+            let json =
+                serde_json::to_string(&*self.revision).expect("a revision has a form in JSON");
+            own.revision = Some(json);
         }
         own.obstacle.clone_from(&peer.obstacle);
         own.expects_elsewhere = self.expects_elsewhere(peer);
@@ -434,6 +446,7 @@ impl Membership {
             announced: self.announced(),
             expects_elsewhere: false,
             file_hash: self.file_hash,
+            misses_data: self.config.has_had_data && lineage.is_blank(),
         }
     }
 

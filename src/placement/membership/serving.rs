@@ -15,6 +15,8 @@ pub enum Hold {
     Listening,
     /// It has no data, and these nodes may have some.
     Unanswered(Vec<String>),
+    /// All nodes have answered, and are empty. But a roster shows that the cluster has had data.
+    AllEmpty,
     /// It has found its cluster, and does not have its topology yet.
     Joining,
     /// Another node says that this one was removed.
@@ -33,8 +35,12 @@ impl fmt::Display for Hold {
                 f,
                 "the node is empty, and waits for {}, which may have the data of its cluster. If it is being added, type \
                  `sterna topology apply` at a node of the cluster. Otherwise start these nodes, or restore the links to them; if they are \
-                 lost for good, see docs/recovery.md",
+                 lost for good, see docs/recovery.md. To begin a new cluster without them, start this region once with --start-empty",
                 nodes.join(", ")
+            ),
+            Self::AllEmpty => f.write_str(
+                "all nodes are empty, but a roster shows that the cluster has had data: stop the nodes, and mount their volumes. If the \
+                 data is lost for good, start all nodes once with --start-empty, and see docs/recovery.md",
             ),
             Self::Joining => f.write_str(
                 "the node has found its cluster, and waits for its topology and tokens: that needs the other nodes of this region",
@@ -77,10 +83,26 @@ impl Membership {
         }
 
         let unanswered = self.unanswered(&own);
-        if !unanswered.is_empty() {
-            return Some(Hold::Unanswered(unanswered));
+        if !unanswered.is_empty() || own.misses_data {
+            return Some(self.wait_for_data(&own, unanswered));
         }
         (self.listening_ticks > 0).then_some(Hold::Listening)
+    }
+
+    /// Why an empty node waits. Of the `unanswered` nodes, it names only those that may still have data.
+    fn wait_for_data(&self, own: &Greeting, mut unanswered: Vec<String>) -> Hold {
+        for peer in self.peers.values() {
+            let greeting = peer.greeting.as_ref();
+            if greeting.is_some_and(|theirs| own.misses_data_with(theirs)) {
+                unanswered.retain(|name| *name != peer.member.node);
+            }
+        }
+
+        if unanswered.is_empty() {
+            Hold::AllEmpty
+        } else {
+            Hold::Unanswered(unanswered)
+        }
     }
 
     /// Whether a write to this keyspace can be accepted: it will not vanish when the node meets a cluster.

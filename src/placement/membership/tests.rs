@@ -15,7 +15,7 @@ use super::{
 };
 use crate::ancestry::Ancestry;
 use crate::tests::at;
-use crate::{ChangeEntry, KeyspaceChange, KeyspaceOptions, Revision, Topology, is_founded};
+use crate::{ChangeEntry, KeyspaceChange, KeyspaceOptions, Revision, Topology};
 
 const TWO: &str = "us-1 eu-1";
 const THREE: &str = "us-1 eu-1 ap-1";
@@ -72,6 +72,7 @@ fn start(node: &str, lineage: Lineage, revision: Revision) -> Membership {
         me: member(node),
         spare_id: ClusterId(number(node)),
         roster: BTreeSet::new(),
+        has_had_data: false,
         listens_first: false,
         only_exports: false,
     };
@@ -505,6 +506,75 @@ fn an_empty_node_waits_for_its_roster() {
     assert_eq!(us.hold(), None);
 }
 
+/// An empty node as `sterna serve` starts it: it waits for the nodes of its file.
+fn waiting(node: &str, nodes: &str) -> Membership {
+    let mut node = empty(node, nodes);
+    node.config.roster = nodes.split(' ').map(str::to_owned).collect();
+    node
+}
+
+/// The same, with a roster from the time when it had data.
+fn without_volume(node: &str, nodes: &str) -> Membership {
+    let mut node = waiting(node, nodes);
+    node.config.has_had_data = true;
+    node
+}
+
+#[test]
+fn one_roster_keeps_all_empty_nodes_from_founding_a_cluster() {
+    let mut us = without_volume("us-1", THREE);
+    let [mut eu, mut ap] = ["eu-1", "ap-1"].map(|node| waiting(node, THREE));
+
+    assert_eq!(meet(&mut us, &mut eu), [Wait; 2]);
+    assert_eq!(us.hold(), Some(Hold::Unanswered(vec!["ap-1".to_owned()])));
+
+    meet(&mut us, &mut ap);
+    meet(&mut eu, &mut ap);
+    for node in [&mut us, &mut eu, &mut ap] {
+        node.on_write(carts());
+        assert_eq!(node.hold(), Some(Hold::AllEmpty));
+    }
+
+    // The others go on waiting while the node with the roster is stopped to mount its volume.
+    eu.on_closed(number("us-1"));
+    assert_eq!(eu.hold(), Some(Hold::Unanswered(vec!["us-1".to_owned()])));
+
+    let mut us = of_cluster(1, "us-1", file(THREE));
+    meet(&mut us, &mut eu);
+    assert_eq!((id(&eu), eu.hold()), (id(&us), None));
+}
+
+#[test]
+fn a_region_that_has_begun_with_a_higher_version_brings_no_store_into_the_cluster() {
+    let newer = || start("eu-1", Lineage::empty(2), file(TWO).with_version(10));
+
+    let mut written = newer();
+    written.on_write(carts());
+    assert!(obstacle(written, changed(TWO)).contains("cluster version 10"));
+
+    let mut blank = newer();
+    meet(&mut blank, &mut of_cluster(1, "us-1", changed(TWO)));
+    assert_eq!(blank.stored().restart_with, Some(changed(TWO)));
+}
+
+#[test]
+fn the_only_node_of_a_cluster_waits_for_its_volume() {
+    assert_eq!(waiting("us-1", "us-1").hold(), None);
+    assert_eq!(without_volume("us-1", "us-1").hold(), Some(Hold::AllEmpty));
+}
+
+#[test]
+fn a_node_with_a_roster_joins_a_region_that_an_operator_has_started_empty() {
+    let mut us = without_volume("us-1", TWO);
+    let mut eu = empty("eu-1", TWO);
+    meet(&mut us, &mut eu);
+    assert_eq!((us.hold(), eu.hold()), (Some(Hold::AllEmpty), None));
+
+    eu.on_write(carts());
+    assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
+    assert_eq!(us.hold(), None);
+}
+
 #[test]
 fn the_nodes_of_a_later_file_have_not_met() {
     let mut first = empty("us-1", "us-1");
@@ -698,6 +768,7 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
         announced: [].into(),
         expects_elsewhere: false,
         file_hash: None,
+        misses_data: false,
     };
     let mut pinned = json!({
         "lineage": pinned, "epoch": 13, "cluster_version": 9, "nodes": [3, 4], "only_exports": false,
@@ -713,19 +784,18 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
 }
 
 #[test]
-fn founded_is_read_as_people_save_it_and_is_not_stored() {
+fn founded_is_accepted_as_people_save_it_and_is_not_stored() {
     let plain = file(TWO).topology().unwrap();
-    for (line, expected) in [
-        ("founded = true", true),
-        ("\u{feff}founded = true", true),
-        ("\u{feff}# für später\n\tfounded=true  # since May", true),
-        ("\"founded\" = true", true),
-        ("founded = false", false),
-        ("# founded = true", false),
+    for line in [
+        "founded = true",
+        "\u{feff}founded = true",
+        "\u{feff}# für später\n\tfounded=true  # since May",
+        "\"founded\" = true",
+        "founded = false",
+        "# founded = true",
     ] {
         for newline in ["\n", "\r\n"] {
             let saved = format!("{line}\n{}", text(TWO)).replace('\n', newline);
-            assert_eq!(is_founded(&saved), expected, "{saved:?}");
             assert_eq!(Topology::parse("file", &saved).unwrap(), plain);
 
             let stored = Revision::first("file", &saved).unwrap().text;

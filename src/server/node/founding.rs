@@ -7,8 +7,8 @@
 //! - If one runs a release that cannot be asked, the node takes the cluster version of the stored topology, or else that of its file.
 //! - If **no** node of the topology has a version, the cluster is new, and begins with the newest version that all nodes support.
 //!
-//! Absent nodes may run an earlier release, or have data. While any are absent, the node becomes ready without a version. The first write
-//! then fixes the version that the topology file needs, which locks nobody out.
+//! Absent nodes may run an earlier release, or have data, so the node waits for them. With `--start-empty`, it becomes ready without a
+//! version instead. The first write then fixes the newest version that the connected nodes support.
 //!
 //! A node that finds a running cluster is *joining*, and serves no clients: while the others refuse it because their topology does not
 //! list it, and then until it uses their topology, which has the keyspaces and tokens.

@@ -1,6 +1,5 @@
 //! Starts and stops a node.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -15,7 +14,7 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::{Disk, Duration, KeyspaceKind, Limits, NO_CLUSTER_VERSION, NodeId};
 use sterna_net::{Identity, NetConfig, Network};
-use sterna_placement::membership::{ClusterId, Member, Membership, MembershipConfig};
+use sterna_placement::membership::{ClusterId, Member, Membership, MembershipConfig, Roster};
 use sterna_placement::{Revision, Topology};
 use sterna_storage::{
     CacheSize, Cores, DataDir, Error, Store, StoreOptions, WhenDamaged, abort, real_path,
@@ -85,8 +84,8 @@ pub struct StartOptions {
     pub cache: CacheSize,
     /// Whether to recover from a loss.
     pub mode: StartMode,
-    /// The names of the nodes that must answer before this one, if it has no data, founds a cluster.
-    pub roster: BTreeSet<String>,
+    /// Whom the node waits for if it has no data.
+    pub roster: Roster,
     /// Its certificate and key.
     pub identity: Identity,
     /// Its UDP socket, which may emulate WAN links.
@@ -262,9 +261,10 @@ impl RunningNode {
             Some(Err(error)) => return Err(store_error(data, error, &options.topology)),
             None => return Err(StartError::Interrupted),
         };
-        if !options.roster.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
+        let awaited = &options.roster.nodes;
+        if !awaited.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
             node.expect_data_elsewhere(now.time);
-            node.await_roster(options.roster.iter().map(|name| NodeId::of(name)));
+            node.await_roster(awaited.iter().map(|name| NodeId::of(name)));
         }
 
         protect_files(data.clone()).await;
@@ -487,7 +487,8 @@ async fn open_membership(
             region: region.name.clone(),
         },
         spare_id: ClusterId(fastrand::u64(..)),
-        roster: options.roster.clone(),
+        roster: options.roster.nodes.clone(),
+        has_had_data: options.roster.has_had_data,
         // A new node waits for the regions in its file anyway, and one with data knows whether there are others.
         listens_first: has_version == (topology.regions.len() > 1),
         only_exports: options.mode == StartMode::ExportOnly,

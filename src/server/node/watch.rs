@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome, PartitionId,
-    ReadWhat, Token, Write, WriteOp, codec,
+    CLUSTER_VERSION, Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome,
+    PartitionId, ReadWhat, Token, Write, WriteOp, codec,
 };
 use sterna_net::PeerInfo;
 use sterna_placement::{Keyspace, METADATA_KEY, Outstanding, Revision, Topology};
@@ -145,7 +145,7 @@ impl Watch {
             Decision::Found(cluster_version) => (cluster_version, cluster_version),
             Decision::Join(report) => (report.cluster_version, report.topology_version),
             Decision::JoinEarlierRelease(known) => match handle.read_revision(None).await {
-                Ok(None) => (file.cluster_version.min(known), FIRST_CLUSTER_VERSION),
+                Ok(None) => (file.topology_version().min(known), FIRST_CLUSTER_VERSION),
                 Ok(Some(_)) | Err(TopologyChangeError::Damaged(_)) => return self.follow().await,
                 Err(_) => return true,
             },
@@ -153,13 +153,19 @@ impl Watch {
                 let topology = handle.topology();
                 let absent = absent.iter().filter_map(|node| topology.node(*node));
                 let absent: Vec<&str> = absent.map(|node| node.name.as_str()).collect();
-                tracing::warn!(
-                    level = file.cluster_version,
+
+                // An operator has let this region begin alone, and a new cluster must have the newest defaults. If the absent nodes turn
+                // out to be a cluster with a lower version, the region stays apart.
+                let peers = shared.network.stats().into_iter();
+                let known = peers
+                    .filter_map(|peer| peer.cluster_version)
+                    .fold(CLUSTER_VERSION, u16::min);
+                tracing::info!(
+                    level = known,
                     absent = absent.join(", "),
-                    "the first write came while nodes are absent that may run an earlier release, so the cluster begins with a lower \
-                     cluster version: when all nodes run, type `sterna upgrade finish`"
+                    "the first write came while nodes are absent, so the cluster begins without them"
                 );
-                (file.cluster_version, file.cluster_version)
+                (known, known)
             }
             Decision::Wait(_) => return true,
         };

@@ -79,10 +79,6 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
     let printed = succeed(cluster.script("sh", &format!("{init} --add --region eu={HOST}")));
     let commands = start_nodes(&mut cluster, &printed);
     assert!(cluster.running.contains_key("eu-2"), "{printed}");
-    for node in ["us-1", "eu-2"] {
-        let file = cluster.read(&format!("ada's cluster/nodes/{node}/topology.toml"));
-        assert!(file.contains("\nfounded = true\n"), "{file}");
-    }
     assert!(printed.contains("Warning: eu-2 shares"), "{printed}");
     succeed(cluster.script("sh", &commands.join("\n")));
     let read = format!(
@@ -97,7 +93,7 @@ async fn the_printed_commands_start_two_regions_and_add_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_starts_alone_the_first_time_but_not_after_losing_its_data() {
+async fn a_region_starts_alone_only_with_start_empty() {
     // Only for its directory and its processes.
     let mut cluster = ProcessCluster::new(&topology("unused", &[("us", 1)]));
     let init = "init --region us=127.0.54.2 --region eu=127.0.54.2 --partitions 1";
@@ -109,6 +105,13 @@ async fn a_region_starts_alone_the_first_time_but_not_after_losing_its_data() {
     };
 
     start_nodes(&mut cluster, serve[0]);
+    until("us names the flag", async || {
+        printed_by(&admin(&cluster, "put city Boston")).contains("once with --start-empty")
+    })
+    .await;
+
+    cluster.kill(&["us-1"]);
+    start_nodes(&mut cluster, &serve[0].replace(" &", " --start-empty &"));
     until("us takes a write", async || {
         admin(&cluster, "put city Boston").status.success()
     })

@@ -71,10 +71,12 @@ async fn a_new_region_serves_nobody_before_the_topology_lists_it() {
     cluster.succeed("us-1", "put k v");
     cluster.set_topology(&text);
     cluster.certify("topology.toml", "certs");
-    start_eu(&mut cluster).await;
+
+    // Without the flag, the node would wait for us-1 in any case.
+    cluster.start_empty("eu-1");
     until("the empty partitions have leaders", async || {
-        let status = cluster.client("eu-1").status().await.unwrap();
-        status.available == status.partitions
+        let status = cluster.client("eu-1").status().await;
+        status.is_ok_and(|it| it.available == it.partitions)
     })
     .await;
     for line in ["get k", "put k other"] {
@@ -99,7 +101,7 @@ async fn a_region_that_began_alone_waits_for_the_data_when_it_finds_the_cluster(
     let version = cluster.cluster_version("us-1").await;
     cluster.kill(&["us-1", "eu-1"]);
     cluster.wipe("eu-1");
-    start_eu(&mut cluster).await;
+    cluster.begin_alone(&["eu-1"]).await;
     let is_absent = async || cluster.http("eu-1", "GET /v1/kv/default/k", "").status == 404;
     until("eu-1 takes the cluster for new", is_absent).await;
     cluster.start("us-1");

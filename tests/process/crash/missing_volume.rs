@@ -1,4 +1,4 @@
-//! The only region of a keyspace starts on an empty data directory.
+//! Nodes start on empty data directories, although their cluster or their keyspace has had data.
 
 use std::fs;
 
@@ -8,6 +8,8 @@ use crate::harness::{
 
 const LOCAL: &str = "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nregions = [\"eu\"]\n";
 const READ: &str = "get k --keyspace local";
+const BOTH: [&str; 2] = ["us-1", "eu-1"];
+const ALL_EMPTY: &str = "a roster shows that the cluster has had data";
 
 /// Writes a key to the keyspace `local`, and restarts all nodes, that of `eu` without its volume.
 async fn start_without_volume(cluster: &mut ProcessCluster) {
@@ -80,7 +82,7 @@ async fn a_keyspace_that_the_file_lacks_waits_until_an_operator_accepts_the_loss
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_waits_if_its_region_and_a_witness_start_empty_before_the_last_witness() {
     let text = topology_with("witness", &[("us", 1), ("eu", 1), ("ap", 1)], "", LOCAL);
-    let mut cluster = ProcessCluster::launch_with(&text, "--founded").await;
+    let mut cluster = ProcessCluster::launch(&text).await;
     cluster
         .retry("eu-1", "put k precious --keyspace local")
         .await;
@@ -158,7 +160,7 @@ async fn a_volume_that_is_mounted_under_a_running_node_stays_untouched() {
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() {
     let text = topology("leaderless", &[("us", 3), ("eu", 1), ("ap", 1)]);
-    let mut cluster = ProcessCluster::launch_with(&text, "--founded").await;
+    let mut cluster = ProcessCluster::launch(&text).await;
     cluster.retry("us-1", "put k precious").await;
     cluster.retry("eu-1", "get k").await;
 
@@ -191,4 +193,59 @@ async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() 
         cluster.ready(node, 4).await;
         assert_has(&cluster.succeed(node, "get k"), &["precious"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_without_their_volumes_found_no_cluster_if_one_has_a_roster() {
+    let mut cluster = ProcessCluster::new(&topology("roster", &[("us", 1), ("eu", 1)]));
+    let start_both = |cluster: &mut ProcessCluster, options| {
+        cluster.options = options;
+        cluster.start("eu-1");
+
+        let mut us = cluster.serve("us-1");
+        us.args(["--roster", "us.roster"]);
+        cluster.spawn("us-1", us);
+    };
+    let await_refusals = async |cluster: &ProcessCluster| {
+        for node in BOTH {
+            until(&format!("{node} names the cause"), async || {
+                cluster.expect(2, node, "get city").contains(ALL_EMPTY)
+            })
+            .await;
+            assert_has(&cluster.expect(2, node, "put k v"), &[ALL_EMPTY]);
+            assert_eq!(cluster.http(node, "GET /readyz", "").status, 503);
+        }
+    };
+
+    start_both(&mut cluster, "");
+    cluster.ready_all(&BOTH).await;
+    cluster.succeed("us-1", "put city Boston --consistency all_regions");
+    until("us has its roster", async || {
+        cluster.path("us.roster").exists()
+    })
+    .await;
+
+    cluster.kill(&BOTH);
+    cluster.wipe("us-1");
+    fs::rename(cluster.path("data-eu-1"), cluster.path("volume")).unwrap();
+    start_both(&mut cluster, "");
+    await_refusals(&cluster).await;
+
+    // One volume is enough.
+    cluster.kill(&["eu-1"]);
+    cluster.wipe("eu-1");
+    fs::rename(cluster.path("volume"), cluster.path("data-eu-1")).unwrap();
+    cluster.rejoin(&["eu-1"]).await;
+    assert_has(&cluster.succeed("us-1", "get city"), &["Boston"]);
+
+    // Without any, only an operator ends the wait. The deleted flag does not.
+    cluster.kill(&BOTH);
+    BOTH.iter().for_each(|node| cluster.wipe(node));
+    start_both(&mut cluster, "--founded");
+    await_refusals(&cluster).await;
+
+    cluster.kill(&BOTH);
+    start_both(&mut cluster, "--start-empty");
+    cluster.ready_all(&BOTH).await;
+    cluster.expect(1, "us-1", "get city");
 }

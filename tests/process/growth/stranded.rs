@@ -10,8 +10,7 @@ async fn begin_alone(cluster: &mut ProcessCluster, file: &str) {
     cluster.kill(&cluster.nodes());
     EU.iter().for_each(|node| cluster.wipe(node));
     cluster.set_topology(file);
-    cluster.start_each(&EU);
-    cluster.ready_all(&EU).await;
+    cluster.begin_alone(&EU).await;
     cluster.retry("eu-1", "put alone Lisbon").await;
 }
 
@@ -32,9 +31,7 @@ async fn a_region_that_begins_alone_keeps_its_writes_with_a_file_of_any_age() {
                 &format!("keyspace grow {name} --partitions {count} --yes"),
             );
         }
-        // With this line, the region would not begin alone.
-        let file = cluster.succeed("us-1", "topology get");
-        files.push(file.replace("founded = true", ""));
+        files.push(cluster.succeed("us-1", "topology get"));
     }
     for (file, round) in files.iter().zip(1..) {
         begin_alone(&mut cluster, file).await;
@@ -98,7 +95,7 @@ async fn a_home_that_begins_alone_does_not_undo_a_growth() {
     for changes in [1, 6, 0] {
         cluster.kill(&["us-1", "eu-1"]);
         cluster.wipe("us-1");
-        cluster.start("us-1");
+        cluster.start_empty("us-1");
         cluster.retry("us-1", "put alone Boston").await;
         for number in 0..changes {
             cluster.token(&format!("--name app{number} --read"));

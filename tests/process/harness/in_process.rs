@@ -15,6 +15,7 @@ use sterna_core::{
 };
 use sterna_net::wan::Wan;
 use sterna_net::{Identity, PeerName, Pem, bind, make_ca, make_node};
+use sterna_placement::membership::Roster;
 use sterna_placement::{LinkShape, Revision, Topology};
 use sterna_server::node::{
     Handle, RunningNode, StartMode, StartOptions, store_revision, stored_revision,
@@ -145,9 +146,9 @@ impl Cluster {
         let options = StartOptions {
             cache: sterna_storage::CacheSize::MIN,
             mode: StartMode::Normal,
-            roster: BTreeSet::new(),
+            roster: Roster::default(),
             topology: Arc::clone(&self.topology),
-            revision: stored.unwrap_or_else(|| self.revision.clone()),
+            revision: stored.unwrap_or_else(|| self.revision.for_empty_node(&self.topology)),
             file: Arc::clone(&self.topology),
             port_offset: 0,
             node: spec.id,

@@ -67,6 +67,21 @@ impl ProcessCluster {
         self.spawn(node, self.serve(node));
     }
 
+    /// Starts a node once with `--start-empty`, so that it does not wait for absent nodes although it has no data.
+    pub(crate) fn start_empty(&mut self, node: &str) {
+        let mut command = self.serve(node);
+        command.arg("--start-empty");
+        self.spawn(node, command);
+    }
+
+    /// Starts the empty nodes of a region without the other regions, and waits until they are ready.
+    pub(crate) async fn begin_alone(&mut self, nodes: &[&str]) {
+        for node in nodes {
+            self.start_empty(node);
+        }
+        self.ready_all(nodes).await;
+    }
+
     pub(crate) fn start_each(&mut self, nodes: &[impl AsRef<str>]) {
         nodes.iter().for_each(|node| self.start(node.as_ref()));
     }

@@ -64,7 +64,7 @@ async fn a_new_dev_cluster_has_the_newest_version_from_its_first_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_that_start_one_after_the_other_get_the_newest_version() {
     let mut cluster = ProcessCluster::new(&topology("slow", &[("eu", 1), ("us", 1)]));
-    cluster.start_all(&["eu-1"]).await;
+    cluster.begin_alone(&["eu-1"]).await;
     let refused = printed_by(&cluster.run("eu-1", "upgrade finish"));
     assert!(refused.contains("`us-1` is not connected"), "{refused}");
     // Neither that nor a restart makes it a node with data.
@@ -79,17 +79,20 @@ async fn regions_that_start_one_after_the_other_get_the_newest_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_while_a_region_is_absent_fixes_the_version_of_the_file() {
+async fn a_write_while_a_region_is_absent_fixes_the_newest_version() {
     let mut cluster = ProcessCluster::new(&topology("early", &[("eu", 1), ("us", 1)]));
-    cluster.start_all(&["eu-1"]).await;
+    cluster.begin_alone(&["eu-1"]).await;
     cluster.succeed("eu-1", "put k v");
     assert!(cluster.log("eu-1").contains("us-1"));
     cluster.start("us-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;
     for node in ["eu-1", "us-1"] {
-        assert_eq!(cluster.cluster_version(node).await, 1, "{node}");
+        assert_eq!(
+            cluster.cluster_version(node).await,
+            CLUSTER_VERSION,
+            "{node}"
+        );
     }
-    cluster.succeed("us-1", "upgrade finish");
     cluster.succeed("us-1", "backup backups");
 }
 
@@ -101,7 +104,7 @@ async fn a_region_with_empty_disks_takes_the_version_of_the_cluster() {
     fs::create_dir(&data).unwrap();
     store_revision(&data, &Revision::first("old", &old).unwrap()).unwrap();
     // The empty region is the home region, its file needs cluster version 4, and it begins alone.
-    cluster.start_all(&["eu-1"]).await;
+    cluster.begin_alone(&["eu-1"]).await;
     cluster.start("us-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;
     cluster.succeed("eu-1", "put k v --consistency all_regions");

@@ -15,7 +15,7 @@ sterna init --region "$(nodes us-east)" --region "$(nodes eu-west)" --region "$(
 
 for region in us-east eu-west ap-northeast; do
     helm install sterna "$examples/.." --kube-context $region --namespace sterna --create-namespace \
-        --values "$examples/three-clusters.yaml" --set region=$region,founded=true --set-file topology=sterna-cluster/topology.toml \
+        --values "$examples/three-clusters.yaml" --set region=$region --set-file topology=sterna-cluster/topology.toml \
         --set-json "nodeServices.annotations={\"external-dns.alpha.kubernetes.io/hostname\": \"{node}.$domain\"}" "$@"
     kubectl --context $region --namespace sterna create secret generic sterna-certs \
         --from-file=sterna-cluster/certs/{ca.pem,"$region"-{1,2,3}.{pem,key}}

@@ -126,11 +126,6 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* "true" or "false". After `helm upgrade --reuse-values` from an earlier chart, the value is missing. */}}
-{{- define "sterna.founded" -}}
-{{ kindIs "bool" .Values.founded | ternary .Values.founded .Release.IsUpgrade }}
-{{- end }}
-
 {{/* The text of the topology file. Its own `out_after_s` wins, because `sterna topology get` prints that line once it is applied. */}}
 {{- define "sterna.topology" -}}
 {{- if and .Values.outAfter (not (hasKey (fromToml .Values.topology) "out_after_s")) -}}

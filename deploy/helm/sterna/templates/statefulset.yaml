@@ -73,9 +73,6 @@ spec:
           env:
             - name: STERNA_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Not a flag, which earlier images would refuse. It is in the ConfigMap, so that a change restarts no pod.
-            - name: STERNA_FOUNDED
-              valueFrom: {configMapKeyRef: {name: {{ quote .Release.Name }}, key: founded, optional: true}}
             # For commands in `kubectl exec`.
             - {name: STERNA_ENDPOINT, value: "https://{{ .Release.Name }}-http.{{ .Release.Namespace }}.svc:7101"}
             - {name: STERNA_CA, value: /etc/sterna/certs/ca.pem}

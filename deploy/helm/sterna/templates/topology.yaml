@@ -5,4 +5,3 @@ metadata:
   labels: {{- include "sterna.labels" . | nindent 4 }}
 data:
   topology.toml: {{ include "sterna.topology" . | toJson }}
-  founded: {{ include "sterna.founded" . | quote }}

@@ -137,7 +137,7 @@ impl Greeter for SharedMembership {
 
     fn waiting(&self) -> Option<String> {
         let hold = self.current().hold()?;
-        matches!(hold, Hold::Unanswered(_)).then(|| hold.to_string())
+        matches!(hold, Hold::Unanswered(_) | Hold::AllEmpty).then(|| hold.to_string())
     }
 
     fn hears_unlisted(&self) -> bool {
@@ -180,6 +180,9 @@ pub(super) async fn run(node: Arc<NodeState>, data: PathBuf, stop: CancellationT
             tracing::info!(
                 "all nodes are empty, so they found a new cluster. If there was one before, stop them and check their volumes"
             );
+        }
+        if latest.hold() == Some(Hold::AllEmpty) && before.hold() != Some(Hold::AllEmpty) {
+            tracing::warn!("{}", Hold::AllEmpty);
         }
         node.set_warning("apart", latest.split().map(|split| split.to_string()));
 

@@ -90,8 +90,7 @@ impl Run {
         ) + TABLES_KEYSPACE;
         let text = with_ports(&without(&text, KEYSPACE), &["redis"]);
 
-        // Without `--founded`, a wiped region that reaches no other would begin a new cluster (P15).
-        let cluster = ProcessCluster::launch_with(&text, "--emulate-links --founded").await;
+        let cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
         cluster
             .create_table("us-1", "tables", table_ledger::TABLE)
             .await;

@@ -33,6 +33,8 @@ pub(super) struct Disk {
     pub(super) has_version: bool,
     pub(super) writes: BTreeMap<u64, KeyspaceId>,
     pub(super) roster: BTreeSet<String>,
+    /// The names are from a roster that has outlived the data, and not only from the topology file.
+    pub(super) has_had_data: bool,
     pub(super) runs_old_release: bool,
 }
 
@@ -45,6 +47,7 @@ impl Disk {
             has_version: false,
             writes: BTreeMap::new(),
             roster: BTreeSet::new(),
+            has_had_data: false,
             runs_old_release: false,
         }
     }
@@ -183,6 +186,7 @@ impl World<'_> {
             me: member(at),
             spare_id,
             roster: disk.roster.clone(),
+            has_had_data: disk.has_had_data,
             listens_first: !disk.has_version && known.topology.regions.len() == 1,
             only_exports: false,
         };

@@ -57,7 +57,7 @@ struct World<'a> {
     surviving_epoch: u64,
     /// This machine keeps its disk, so that there is a cluster to return to.
     survivor: usize,
-    /// The chance that a node on an empty disk has a roster or a founded file.
+    /// The chance that a node on an empty disk waits for others. The rest are started with `--start-empty`.
     roster_percent: u8,
     /// No node outside the cluster has taken a write unless the survivor was in its roster.
     is_guarded: bool,

@@ -362,11 +362,13 @@ impl World<'_> {
         }
     }
 
-    /// Gives a machine an empty disk, and perhaps a roster or a founded file.
+    /// Gives a machine an empty disk. It waits for its roster or for the nodes of its file, unless it is started with `--start-empty`.
     pub(super) fn wipe(&mut self, at: usize, file: Parsed) {
-        let roster = if self.rng.u8(..100) >= self.roster_percent {
+        let starts_empty = self.rng.u8(..100) >= self.roster_percent;
+        let has_had_data = !starts_empty && self.one_in(2);
+        let roster = if starts_empty {
             Vec::new()
-        } else if self.one_in(2) {
+        } else if has_had_data {
             self.newest().nodes.to_vec()
         } else {
             file.nodes.to_vec()
@@ -375,6 +377,7 @@ impl World<'_> {
 
         let mut disk = Disk::empty(file);
         disk.roster = roster.iter().map(|it| member(*it).node).collect();
+        disk.has_had_data = has_had_data;
 
         // Before an upgrade, new nodes get the release that the others have.
         if self.disks().all(|(_, it)| it.stored.is_none()) && self.machines[at].disk.is_none() {
