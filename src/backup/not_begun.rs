@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use sterna_client::Client;
+use sterna_command::replicas::replicas_among;
 use sterna_transfer::feed::find_keyspace;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
 use tokio::time::timeout;
@@ -61,7 +62,8 @@ fn may_have_majority_without(
     let mut regions = keyspace.regions.iter().map(|region| {
         let all = nodes.iter().filter(|it| it.region == *region);
         let others = all.clone().filter(|it| !witnesses.contains(&it.node));
-        [all.count(), others.count()].map(|it| it.min(keyspace.replication))
+        let replicas = replicas_among(keyspace, all.count());
+        [replicas, others.count().min(replicas)]
     });
 
     let is_majority = |[all, others]: [usize; 2]| others * 2 > all;

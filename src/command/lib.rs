@@ -8,6 +8,7 @@ mod error;
 pub mod listing;
 pub mod merge_policy;
 pub mod options;
+pub mod replicas;
 pub mod signals;
 pub mod table;
 pub mod terminal;

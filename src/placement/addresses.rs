@@ -57,11 +57,12 @@ impl Topology {
 
     /// Whether another topology is the same, except for the addresses of nodes.
     pub fn is_same(&self, other: &Self) -> bool {
-        let mut other = other.clone();
+        // One of them may have the defaults of an earlier cluster version.
+        let mut other = other.upgraded();
         for node in self.nodes() {
             other.take_addresses(node.id, self);
         }
-        *self == other
+        self.upgraded() == other
     }
 
     /// `node`, which has moved to its addresses in `file`, and transitively all nodes that it displaces: they must have moved, too.

@@ -13,7 +13,10 @@ use super::{Cap, CapChange, Keyspace, Placement, Topology, layout};
 const NODE_REPLICAS_MAX: usize = 5_000;
 
 /// Describes what has changed, with the old and the new values. `None` if nothing has.
-fn describe<const N: usize>(what: &str, values: [(&str, String, String); N]) -> Option<String> {
+pub(super) fn describe<'a>(
+    what: &str,
+    values: impl IntoIterator<Item = (&'a str, String, String)>,
+) -> Option<String> {
     let describe = |(name, old, new): (&str, String, String)| {
         (old != new).then(|| format!("{name} {old} -> {new}"))
     };
@@ -78,6 +81,10 @@ impl Topology {
                 if !keyspace.regions.contains(region) {
                     keyspace.regions.push(*region);
                     keyspace.closing.push(*region);
+                    if let Some(&count) = old.defaults.replicas.get(region) {
+                        keyspace.defaults.replicas.insert(*region, count);
+                        keyspace.newest_defaults.replicas.insert(*region, count);
+                    }
                 }
             }
         }
@@ -154,19 +161,32 @@ impl Topology {
                     keyspace.name
                 ));
             }
+            self.check_copies_stay(old, keyspace)?;
+        }
+        self.check_replicas(next)
+    }
+
+    /// Refuses a change by which the default of `replication` would fall in a region.
+    fn check_copies_stay(&self, old: &Keyspace, new: &Keyspace) -> Result<(), String> {
+        if new.has_replication {
+            return Ok(());
+        }
+
+        let staying = old.regions.iter().filter(|it| new.regions.contains(it));
+        for region in staying.filter_map(|it| self.region(*it)) {
             // A strong keyspace may have had fewer replicas than its `replication`.
-            let regions = keyspace.regions.iter().filter_map(|id| self.region(*id));
-            let nodes_max = regions.map(|region| region.nodes.len()).max().unwrap_or(0);
-            let replicas_before = usize::from(old.replication).min(nodes_max);
-            if usize::from(keyspace.replication) < replicas_before && !keyspace.has_replication {
+            let before = usize::from(old.replication_in(region.id)).min(region.nodes.len());
+            let after = new.replication_in(region.id);
+
+            if usize::from(after) < before {
                 return Err(format!(
-                    "keyspace `{}` has {} copies in each region, and would have only {}, because a region would have fewer than three \
-                     nodes: add nodes in the same file, or write `replication = {}` below this `[[keyspace]]`",
-                    keyspace.name, old.replication, keyspace.replication, keyspace.replication
+                    "keyspace `{}` has {before} copies in region `{}`, and would have only {after}, because a region would have fewer than \
+                     three nodes: add nodes in the same file, or write `replication = {after}` below this `[[keyspace]]`",
+                    new.name, region.name
                 ));
             }
         }
-        self.check_replicas(next)
+        Ok(())
     }
 
     /// Refuses new keyspaces that give a node too many replicas. Nothing else is refused: a lost node must be removable.
@@ -303,8 +323,8 @@ impl Topology {
                         [
                             (
                                 "replicas in each region",
-                                old.replication.to_string(),
-                                keyspace.replication.to_string(),
+                                old.replication_text(),
+                                keyspace.replication_text(),
                             ),
                             (
                                 "consistency",
@@ -356,6 +376,7 @@ impl Topology {
                             ),
                         ],
                     ));
+                    lines.extend(old.describe_kept_defaults(keyspace));
                 }
             }
         }
@@ -394,6 +415,10 @@ impl Topology {
             let value = next.even_placement.unwrap_or(false);
             lines.push(format!("set even_placement to {value}"));
         }
+        if self.encrypted_volumes != next.encrypted_volumes {
+            let value = next.encrypted_volumes.unwrap_or(false);
+            lines.push(format!("set encrypted_volumes to {value}"));
+        }
 
         let seconds = |time: Option<Duration>| or_none(time.map(|it| format!("{}s", it.as_secs())));
         lines.extend(describe(
@@ -430,7 +455,7 @@ impl Topology {
             }
             let Some(after) = next.keyspace(keyspace.id) else {
                 lines.push(format!(
-                    "the data of keyspace {name} is deleted after an hour. To undo this, apply a file that has it within 50 minutes; `sterna keyspace create` would replace it with an empty one"
+                    "the data of keyspace {name} is deleted after an hour. To undo this, apply a file that has it within 50 minutes; `sterna keyspace create` would make an empty one"
                 ));
                 continue;
             };

@@ -33,6 +33,9 @@ pub(super) fn without_options_above(
     {
         *bytes = limit.min(*bytes);
     }
+    if !Feature::EncryptedVolumes.is_in(cluster_version) {
+        file.remove("encrypted_volumes");
+    }
     if !Feature::Confinement.is_in(cluster_version) {
         for keyspace in tables(&mut file, "keyspace") {
             keyspace.remove("confined");

@@ -11,7 +11,7 @@ use super::{Keyspace, Topology};
 impl Keyspace {
     /// Whether its names and values must stay in its regions.
     pub fn is_confined(&self) -> bool {
-        self.confined == Some(true)
+        self.confined.unwrap_or(self.defaults.is_confined)
     }
 
     /// Whether the nodes of a region may get its names and values.
@@ -128,8 +128,13 @@ mod tests {
     }
 
     #[test]
-    fn regions_alone_confine_nothing() {
-        assert_eq!(seeing(&first("regions = ['a', 'b']")), "abc");
+    fn regions_confine_unless_the_file_says_otherwise() {
+        assert_eq!(seeing(&first("regions = ['a', 'b']")), "ab");
+        assert_eq!(
+            seeing(&first("regions = ['a', 'b']\nconfined = false")),
+            "abc"
+        );
+        assert_eq!(seeing(&first("")), "abc");
         assert_eq!(seeing(&first("confined = false")), "abc");
         assert_eq!(seeing(&first(CONFINED)), "ab");
     }

@@ -11,6 +11,7 @@ pub(super) struct RawTopology {
     pub(super) cluster: Spanned<String>,
     pub(super) partitions: Spanned<i64>,
     pub(super) even_placement: Option<bool>,
+    pub(super) encrypted_volumes: Option<bool>,
     pub(super) out_after_s: Option<Spanned<i64>>,
     pub(super) purge_every_s: Option<Spanned<i64>>,
     #[serde(default)]

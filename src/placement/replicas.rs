@@ -158,7 +158,12 @@ fn even_replicas(keyspace: &Keyspace, topology: &Topology) -> Vec<Vec<(RegionId,
     let mut partitions = vec![Vec::new(); count.into()];
     let regions = keyspace.regions.iter();
     for region in regions.filter_map(|id| topology.region(*id)) {
-        let placed = even::place(region, keyspace.id, count, keyspace.replication);
+        let placed = even::place(
+            region,
+            keyspace.id,
+            count,
+            keyspace.replication_in(region.id),
+        );
         for (regions, nodes) in partitions.iter_mut().zip(placed) {
             regions.push((region.id, nodes));
         }
@@ -178,7 +183,7 @@ fn replicas_of(
         .map(|(region, rankings)| {
             let ranking = rankings.get(usize::from(index));
             let nodes = ranking.into_iter().flatten().copied();
-            let best = nodes.take(usize::from(keyspace.replication));
+            let best = nodes.take(usize::from(keyspace.replication_in(*region)));
             (*region, best.collect())
         })
         .collect()

@@ -11,6 +11,7 @@ use sterna_core::{
     Limits, NodeId, PartitionId, Priority, RegionId,
 };
 
+use super::defaults::KeyspaceDefaults;
 use super::location::{Location, usual_location};
 use super::traffic::Cap;
 
@@ -40,6 +41,8 @@ pub struct Topology {
     pub drains_zones: bool,
     /// Whether HTTP keyspaces without their own `partitions` are placed evenly, too, if the file says so. By default they are not.
     pub even_placement: Option<bool>,
+    /// Whether the operator declares that all nodes keep their data on encrypted volumes, if the file says. Sterna cannot check it.
+    pub encrypted_volumes: Option<bool>,
     /// After a node has been down for so long, it is put out. `None` turns that off.
     pub out_after: Option<Duration>,
     /// A purge begins so long after the last one has begun. `None` turns that off.
@@ -210,10 +213,14 @@ pub struct Keyspace {
     pub confined: Option<bool>,
     /// Regions from which an unfinished change takes a strong keyspace. They are not in `regions`, but may still have voters.
     pub vacating: Vec<RegionId>,
-    /// Replicas in each region. A strong keyspace has fewer in a region with fewer nodes.
+    /// Replicas in each region that has enough nodes. See [`Self::replication_in`].
     pub replication: u16,
     /// Whether the file sets `replication`. The default depends on the number of nodes.
     pub has_replication: bool,
+    /// The defaults at the cluster's version.
+    pub defaults: KeyspaceDefaults,
+    /// The defaults after an upgrade to the newest version.
+    pub newest_defaults: KeyspaceDefaults,
     /// The default consistency of requests.
     pub consistency: Consistency,
     /// Its number of partitions, if the file has one for it.
@@ -340,6 +347,9 @@ pub struct TopologyError {
 impl Topology {
     /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
     pub fn cluster_version(&self) -> u16 {
+        if self.encrypted_volumes.is_some() {
+            return Feature::EncryptedVolumes.cluster_version();
+        }
         if self.keyspaces.iter().any(|it| it.confined.is_some()) {
             return Feature::Confinement.cluster_version();
         }

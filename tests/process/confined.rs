@@ -164,7 +164,7 @@ fn has_marker(path: &Path, marker: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_route_and_no_file_of_a_node_outside_has_a_name_or_value() {
-    let mut cluster = launch("confined = true").await;
+    let mut cluster = launch("").await;
     let marker = &marker();
     cluster.create_table(INSIDE, "shop", TABLE).await;
     let mut subscriber = cluster.log_in(ALSO_INSIDE, "sessions");
@@ -226,7 +226,7 @@ async fn no_route_and_no_file_of_a_node_outside_has_a_name_or_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_is_confined_moved_and_opened_again() {
-    let mut cluster = launch("").await;
+    let mut cluster = launch("confined = false").await;
     let get_lock = |cluster: &ProcessCluster, node| cluster.log_in(node, "locks").call("GET lock");
     until("us can use the strong keyspace", async || {
         cluster.log_in(OUTSIDE, "locks").call("SET lock ada") == "OK"

@@ -10,7 +10,8 @@ use sterna_client::internal::keyspace_path;
 use sterna_command::backoff::repeat_if_failed;
 use sterna_command::current_topology::{CurrentTopology, current};
 use sterna_command::{CommandError, Result};
-use sterna_placement::{KeyspaceOptions, Topology, keyspace_options};
+use sterna_core::Feature;
+use sterna_placement::{KeyspaceOptions, Topology, keyspace_options, with_kept_defaults};
 use sterna_transfer::feed::find_keyspace;
 use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep};
@@ -48,10 +49,12 @@ impl Rebuild<'_> {
         notes: &mut dyn Write,
     ) -> Result<()> {
         self.check_map()?;
-        let topology = current(self.client).await?.text;
-        let present = keyspace_options(&topology);
+        let now = current(self.client).await?;
+        let topology =
+            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
+        let present = with_kept_defaults(keyspace_options(&now.text), &topology);
 
-        let mut nodes: toml::Table = topology.parse().unwrap_or_default();
+        let mut nodes: toml::Table = now.text.parse().unwrap_or_default();
         nodes.remove("keyspace");
         let nodes = nodes.to_string();
 
@@ -63,6 +66,9 @@ impl Rebuild<'_> {
                 wanted: options.clone(),
             };
             self.place(&mut step)?;
+            if Feature::ConfinedByDefault.is_in(now.cluster_version) {
+                step.keep_open();
+            }
             step.fit(&nodes, notes)?;
             self.check_empty(&step).await?;
             if is_confined(&step.wanted) && !is_confined(options) {
@@ -241,6 +247,18 @@ impl Rebuild<'_> {
 }
 
 impl Step<'_> {
+    /// States `confined = false` where the default would take a keyspace from other regions although nobody has asked for that.
+    ///
+    /// A backup names the confinement of each keyspace that has it. So a strong one without is of an earlier cluster version, and gets
+    /// the same exception as in an upgrade.
+    fn keep_open(&mut self) {
+        let is_strong = self.wanted.get("strong") == Some(&json!(true));
+        let is_open_now = self.present.and_then(|it| it.get(CONFINED)) == Some(&json!(false));
+        if is_strong || is_open_now {
+            self.wanted.entry(CONFINED).or_insert(json!(false));
+        }
+    }
+
     fn needs_drop(&self) -> bool {
         self.present.is_some_and(|present| {
             FIXED

@@ -9,6 +9,7 @@ use sterna_client::internal::{keyspace_path, segment};
 use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::{Backoff, explain_wait};
 use sterna_command::merge_policy::policy_of;
+use sterna_command::replicas::replicas_among;
 use sterna_command::{CommandError, Result};
 use sterna_core::{Consistency, Feature};
 use sterna_placement::MergePolicy;
@@ -119,6 +120,7 @@ impl<'a> Target<'a> {
     pub(super) async fn check_disks(&self) -> Result<()> {
         let mut nodes = nodes(self.endpoint, self.status, &self.keyspace.name)?;
         nodes.retain(|(region, _)| *region == self.region);
+        let replicas = replicas_among(self.keyspace, nodes.len());
         let replies = nodes.into_iter().map(async |(_, client)| {
             let client = with_patience(&client, self.patience);
             client.get_json::<FullStatus>("/v1/status").await
@@ -131,7 +133,7 @@ impl<'a> Target<'a> {
         });
         let low: Vec<String> = low.collect();
         // A minority of the replicas hands its partitions over to the others.
-        if low.len() <= self.keyspace.replication / 2 {
+        if low.len() <= replicas / 2 {
             return Ok(());
         }
         Err(CommandError::Stopped(format!(

@@ -210,6 +210,17 @@ impl Versions {
         let epoch = current(client).await?.epoch;
         let body = json!({"epoch": epoch, "level": cluster_version, "by": user()});
         let _: JsonReply<Value> = client.post_json("/v1/topology", &body).await?;
+
+        // The first line of the entry is the upgrade itself. The others say which defaults have changed.
+        let history = current(client).await?.history;
+        let entry = history.iter().rfind(|it| {
+            let first = it.changes.first();
+            it.epoch > epoch && first.is_some_and(|line| line.starts_with("finish the upgrade"))
+        });
+        for line in entry.iter().flat_map(|it| it.changes.iter().skip(1)) {
+            writeln!(out, "{line}")?;
+        }
+
         writeln!(
             out,
             "the cluster version is {cluster_version}: from now on, no node can go back to an earlier release"

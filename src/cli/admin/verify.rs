@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 use sterna_client::Client;
 use sterna_command::options::{NodeArgs, duration, warn_if_obsolete};
+use sterna_command::replicas::replicas_among;
 use sterna_command::{Exit, Result};
 use sterna_server::api::NodeDigests;
 use sterna_wire::json::{KeyspaceEntry, NodeEntry, Status};
@@ -341,7 +342,7 @@ pub(super) fn replicas_wanted(keyspace: &KeyspaceEntry, nodes: &[NodeEntry]) -> 
     let nodes_in = |region: &String| nodes.iter().filter(|node| node.region == *region).count();
     let regions = keyspace.regions.iter();
     regions
-        .map(|region| nodes_in(region).min(keyspace.replication))
+        .map(|region| replicas_among(keyspace, nodes_in(region)))
         .sum()
 }
 

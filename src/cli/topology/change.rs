@@ -13,15 +13,16 @@ use sterna_command::options::NodeArgs;
 use sterna_command::table::write;
 use sterna_command::topology_file::read_topology;
 use sterna_command::{CommandError, Exit, Result};
-use sterna_core::{Duration, Feature, Wall};
+use sterna_core::{Duration, Wall};
 use sterna_placement::{ALL_REGIONS, Topology};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
 use super::force;
 use super::lost::lost;
-use super::outdated::{with_epoch, with_founded};
+use super::outdated::{NEEDS_FOUNDED, with_epoch, with_founded};
 use super::plan::Plan;
+use crate::cli::admin::unconfirmed::check_confinement;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
@@ -105,8 +106,7 @@ impl ChangeCommand {
             Self::Get(args) => {
                 let now = current(&args.client()?).await?;
                 let mut text = with_epoch(&now.text, now.epoch);
-                // Earlier releases cannot read that option.
-                if Feature::Greetings.is_in(now.cluster_version) {
+                if NEEDS_FOUNDED.contains(&now.cluster_version) {
                     text = with_founded(&text);
                 }
                 write!(out, "{text}")?;
@@ -145,7 +145,7 @@ impl ChangeCommand {
                 };
                 // An earlier `abort` may have been interrupted.
                 if before == now.text {
-                    let pending = PendingChange::new(now.epoch, &before, &before)?;
+                    let pending = PendingChange::new(&now, &before)?;
                     return wait(&client, &pending, out).await;
                 }
                 if now.unfinished > 1 {
@@ -156,7 +156,7 @@ impl ChangeCommand {
                     )));
                 }
                 let changed = change(&client, &now, &before, false).await?;
-                let pending = PendingChange::new(changed.epoch, &now.text, &changed.text)?;
+                let pending = PendingChange::new(&changed, &now.text)?;
                 wait(&client, &pending, out).await
             }
             Self::History(args) => {
@@ -256,7 +256,7 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
             }
         }
         let before = now.last_complete.as_ref().unwrap_or(&now.text);
-        let pending = PendingChange::new(now.epoch, before, &now.text)?;
+        let pending = PendingChange::new(&now, before)?;
         return wait_for_apply(client, args, now.epoch, &pending, out).await;
     }
     plan.print(out)?;
@@ -275,7 +275,9 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
         plan.confirm(out)?;
     }
     let changed = change(client, &now, &plan.text, args.force).await?;
-    let pending = PendingChange::new(changed.epoch, &now.text, &changed.text)?;
+    check_confinement(&now, &changed, None)?;
+
+    let pending = PendingChange::new(&changed, &now.text)?;
     wait_for_apply(client, args, now.epoch, &pending, out).await
 }
 
@@ -309,11 +311,14 @@ pub(super) struct PendingChange {
 }
 
 impl PendingChange {
-    pub(super) fn new(epoch: u64, before: &str, after: &str) -> Result<Self> {
-        let before = Topology::parse("the cluster's topology", before)?;
-        let topology = Topology::parse("the cluster's topology", after)?;
+    /// The change that has led from the text `before` to `after`.
+    pub(super) fn new(after: &CurrentTopology, before: &str) -> Result<Self> {
+        let before =
+            Topology::parse("the cluster's topology", before)?.at_version(after.cluster_version);
+        let topology = Topology::parse("the cluster's topology", &after.text)?
+            .at_version(after.cluster_version);
         Ok(Self {
-            epoch,
+            epoch: after.epoch,
             changes: before.describe_change(&topology),
             topology,
         })
@@ -321,7 +326,8 @@ impl PendingChange {
 
     /// Fails if somebody has undone the change, or a part of it.
     fn check(&self, now: &CurrentTopology) -> Result<()> {
-        let present = Topology::parse("the cluster's topology", &now.text)?;
+        let present =
+            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
         let missing = present.describe_change(&self.topology);
         let is_mine = |line: &&String| self.changes.contains(line);
         let Some(line) = missing

@@ -118,7 +118,8 @@ impl Candidate<'_> {
     /// Says what the keyspace needs the nodes for, and how few of them it can use. `None` if it needs no more.
     fn shortage(&self, usage: &Usage) -> Option<String> {
         let (region, nodes) = (&self.region.name, self.region.storing_nodes());
-        let replicas = usize::from(self.partitions) * usize::from(self.keyspace.replication);
+        let replicas = usize::from(self.partitions)
+            * usize::from(self.keyspace.replication_in(self.region.id));
 
         let large = usage.bytes.filter(|it| *it >= LARGE_BYTES_MIN);
         if let Some(bytes) = large.filter(|_| replicas < nodes) {

@@ -23,6 +23,7 @@ use super::duration;
 use super::grow::GrowArgs;
 use super::plan::ask;
 use crate::cli::admin::token::name_warnings;
+use crate::cli::admin::unconfirmed::check_confinement;
 
 const PATH: &str = "/v1/keyspaces";
 
@@ -35,7 +36,7 @@ const PATH: &str = "/v1/keyspaces";
   sterna keyspace create sessions --redis --partitions 16 --max-size 10GB --evict
   sterna keyspace create locks --redis --strong
   sterna keyspace create shop --tables
-  sterna keyspace create patients --regions eu-west --confined
+  sterna keyspace create patients --regions eu-west
   sterna keyspace set sessions --max-size 20GB --ttl 1d
   sterna keyspace set imports --priority low
   sterna keyspace grow shop
@@ -138,11 +139,11 @@ struct Settings {
     /// The regions that store it, such as us-east,eu-west. In a strong keyspace, the first that works leads [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     regions: Option<Vec<String>>,
-    /// With --regions: no name or value reaches a node of another region, not even for its console or as a relay. Such nodes refuse all
-    /// requests for the data; --confined=false turns it off
+    /// No name or value reaches a node outside --regions, not even for its console or as a relay. Such nodes refuse all requests for the
+    /// data. --confined=false turns that off [default: true with --regions]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     confined: Option<bool>,
-    /// Replicas in each region [default: 3, or 1 if a region has fewer nodes]
+    /// Replicas in each region [default: 3, or 1 in a region with fewer nodes]
     #[arg(long, value_name = "N")]
     replication: Option<u16>,
     /// For HTTP keyspaces: the consistency level of requests that choose none: eventual, regional or all_regions. For tables: that of
@@ -203,7 +204,7 @@ impl Settings {
         let on_or_removed = |is_on: bool| is_on.then_some(true).into();
         given([
             ("priority", priority),
-            ("confined", self.confined.map(on_or_removed)),
+            ("confined", self.confined.map(Value::from)),
             ("ordered_lists", self.ordered_lists.map(on_or_removed)),
             ("refuse_after_s", self.refuse_after.clone()),
             ("causal", self.causal.map(Value::from)),
@@ -311,14 +312,15 @@ impl KeyspaceCommandArgs {
                         "give an option to change: see `sterna keyspace set --help`",
                     ));
                 }
-                (name, post(client, &path(name), options).await?)
+
+                let after = post(client, &path(name), options).await?;
+                let confines = settings.confined == Some(true) || settings.regions.is_some();
+                check_confinement(&before, &after, confines.then_some(name.as_str()))?;
+                (name, after)
             }
             Action::Drop { name, yes } => {
                 if let Some(tokens) = tokens_of(client, name).await? {
-                    writeln!(
-                        out,
-                        "note: these tokens lead to it, and to any later keyspace of that name: {tokens}"
-                    )?;
+                    writeln!(out, "note: these tokens lead to it: {tokens}")?;
                 }
                 if !yes && !io::stdin().is_terminal() {
                     return Err(CommandError::usage(
@@ -357,13 +359,18 @@ async fn follow(
     name: &str,
     out: &mut dyn Write,
 ) -> Result<Exit> {
-    let mut pending = PendingChange::new(after.epoch, &before.text, &after.text)?;
+    // A repeated command finds nothing to change, but must wait like the first while that is not complete.
+    let is_repeated = before.text == after.text;
+    let unfinished = after.last_complete.as_ref().filter(|_| is_repeated);
+    let before = unfinished.unwrap_or(&before.text);
+
+    let mut pending = PendingChange::new(after, before)?;
     // Other commands may have changed other keyspaces meanwhile.
     pending
         .changes
         .retain(|line| line.split([' ', ':']).any(|word| word == name));
     let (old, new) = (
-        Topology::parse("the cluster's topology", &before.text)?,
+        Topology::parse("the cluster's topology", before)?.at_version(after.cluster_version),
         &pending.topology,
     );
     if pending.changes.is_empty() {
@@ -388,7 +395,7 @@ async fn follow(
     let (was, is) = (old.keyspace_named(name), new.keyspace_named(name));
     let moves_data = was
         .zip(is)
-        .is_some_and(|(was, is)| was.regions != is.regions || was.replication != is.replication);
+        .is_some_and(|(was, is)| was.regions != is.regions || !was.has_replication_of(is));
     let mut away = BTreeSet::new();
     let mut is_complete = false;
     let has_founders = Feature::NamedFounders.is_in(after.cluster_version);

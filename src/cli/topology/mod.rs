@@ -11,6 +11,7 @@ mod lost;
 mod outdated;
 pub(super) mod plan;
 mod spread;
+mod undo;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -210,7 +211,7 @@ fn keyspaces(topology: &Topology) -> Table {
             keyspace.name.clone(),
             format!("{strong}{}", keyspace.merge),
             keyspace.partition_count(topology.partitions).to_string(),
-            keyspace.replication.to_string(),
+            keyspace.replication_text(),
             keyspace.consistency.to_string(),
             or_dash(keyspace.ttl.map(duration)),
             or_dash(keyspace.conflicts_kept.map(duration)),

@@ -17,6 +17,7 @@ use super::disk_limits::check_disk_limits;
 use super::idle_nodes::idle_node_notes;
 use super::outdated::undone;
 use super::spread::spreads;
+use super::undo::check_reused_names;
 use crate::cli::admin::token::name_warnings;
 
 /// What a new topology changes.
@@ -58,7 +59,8 @@ impl Plan {
         file: &Path,
         text: &str,
     ) -> Result<Self> {
-        let before = Topology::parse("the cluster's topology", &now.text)?;
+        let before =
+            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
         let status = client.status().await?;
         let peers = status.peers.iter().filter(|peer| peer.up);
         let working: BTreeSet<NodeId> = peers
@@ -68,9 +70,11 @@ impl Plan {
             .collect();
         let file = file.display().to_string();
         let listed = Topology::parse(&file, text)?;
+        check_reused_names(client, &before, &listed).await?;
+
         let text = keep_keyspaces(&file, text, &before)?;
         let (stored, kept) = keep_addresses(&file, &text, &before, |node| working.contains(&node))?;
-        let next = Topology::parse(&file, &stored)?;
+        let next = Topology::parse(&file, &stored)?.at_version(now.cluster_version);
         before.check_change(&next).map_err(CommandError::usage)?;
         let average = replica_bytes(client).await?;
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_core::{Consistency, Duration, KeyspaceId, NodeId, RegionId};
 use toml::Spanned;
 
+use super::defaults::KeyspaceDefaults;
 use super::document::without_units;
 use super::location::Location;
 use super::old_names::without_old_limits;
@@ -67,6 +68,7 @@ impl Topology {
             has_value_limit: raw.limits.value_bytes_max.is_some(),
             drains_zones: true,
             even_placement: raw.even_placement,
+            encrypted_volumes: raw.encrypted_volumes,
             out_after: out_after_s.map(Duration::from_secs),
             purge_every: purge_every_s.map(Duration::from_secs),
             out: BTreeSet::new(),
@@ -269,6 +271,7 @@ fn keyspaces(
         } else {
             replication(source, raw.replication.as_ref(), &listed)?
         };
+        let defaults = defaults(raw, is_strong, &listed);
         let keyspace = Keyspace {
             id,
             name,
@@ -283,6 +286,8 @@ fn keyspaces(
             vacating: Vec::new(),
             replication,
             has_replication: raw.replication.is_some(),
+            newest_defaults: defaults.clone(),
+            defaults,
             consistency: consistency(source, raw.consistency.as_ref(), is_strong)?,
             own_partitions,
             splits_transactions: raw
@@ -446,6 +451,24 @@ fn seconds(
     Ok(seconds.transpose()?.map(Duration::from_secs))
 }
 
+/// The newest defaults of a keyspace that is in these regions.
+fn defaults(raw: &RawKeyspace, is_strong: bool, regions: &[&Region]) -> KeyspaceDefaults {
+    let mut replicas = BTreeMap::new();
+    if raw.replication.is_none() && !is_strong {
+        replicas.extend(regions.iter().map(|it| (it.id, default_replication(it))));
+    }
+
+    KeyspaceDefaults {
+        is_confined: raw.regions.is_some(),
+        replicas,
+    }
+}
+
+/// Two replicas are worse than one, because both must be up.
+fn default_replication(region: &Region) -> u16 {
+    if region.nodes.len() < 3 { 1 } else { 3 }
+}
+
 fn replication(
     source: &Source<'_>,
     at: Option<&Spanned<i64>>,
@@ -454,7 +477,8 @@ fn replication(
     let smallest = regions.iter().min_by_key(|region| region.nodes.len());
     let nodes = smallest.map_or(0, |region| region.nodes.len());
     let Some(at) = at else {
-        return Ok(if nodes < 3 { 1 } else { 3 });
+        let counts = regions.iter().map(|it| default_replication(it));
+        return Ok(counts.max().unwrap_or(1));
     };
     let wanted: u16 = source.integer("replication", at, 1, i64::from(u16::MAX))?;
     if wanted == 2 {
@@ -465,7 +489,7 @@ fn replication(
         Some(region) if usize::from(wanted) > nodes => Err(source.error_at(
             at,
             format!(
-                "`replication` is {wanted}, but region `{}` has {nodes} node(s): use at most {nodes}, or add nodes",
+                "`replication` is {wanted}, but region `{}` has {nodes} node(s): use at most {nodes}, or add nodes. Without the option, each region gets its own default",
                 region.name
             ),
         )),

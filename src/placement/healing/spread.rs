@@ -21,7 +21,7 @@ pub(super) fn keeps_spread(
 
     let keyspaces = topology.keyspaces.iter();
     let local = keyspaces.filter(|it| it.regions.contains(&region.id));
-    let counts = local.map(|it| usize::from(it.replication));
+    let counts = local.map(|it| usize::from(it.replication_in(region.id)));
 
     let mut counts = counts.chain([metadata_replicas(all.clone().count())]);
     counts.all(|count| spread(left.clone(), count) == spread(all.clone(), count))

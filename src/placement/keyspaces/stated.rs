@@ -34,16 +34,21 @@ pub fn keyspace_options(topology: &str) -> BTreeMap<String, KeyspaceOptions> {
     by_name
 }
 
-/// Adds the defaults that an upgrade has kept, which another cluster would not have.
+/// Adds the defaults that depend on the version and the upgrades of a cluster, which another cluster might not have.
 pub fn with_kept_defaults(
     mut by_name: BTreeMap<String, KeyspaceOptions>,
     topology: &Topology,
 ) -> BTreeMap<String, KeyspaceOptions> {
     for keyspace in &topology.keyspaces {
-        if let Some((options, whole_sets)) =
-            by_name.get_mut(&keyspace.name).zip(keyspace.whole_sets)
-        {
+        let Some(options) = by_name.get_mut(&keyspace.name) else {
+            continue;
+        };
+
+        if let Some(whole_sets) = keyspace.whole_sets {
             options.insert("whole_sets".to_owned(), Value::Bool(whole_sets));
+        }
+        if keyspace.is_confined() {
+            options.insert("confined".to_owned(), Value::Bool(true));
         }
     }
     by_name

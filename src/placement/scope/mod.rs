@@ -50,7 +50,7 @@ impl Scope {
 
         for keyspace in &next.keyspaces {
             let stays = before.keyspace(keyspace.id).is_some_and(|old| {
-                old.regions == keyspace.regions && old.replication == keyspace.replication
+                old.regions == keyspace.regions && old.has_replication_of(keyspace)
             });
             if !stays {
                 self.keyspaces.insert(keyspace.id.0);
@@ -105,7 +105,8 @@ impl Revision {
 
     /// The topology without the nodes and regions that are leaving.
     fn target(&self) -> Result<Topology, TopologyError> {
-        let mut topology = Topology::parse("topology", &self.text)?;
+        let mut topology =
+            Topology::parse("topology", &self.text)?.at_version(self.cluster_version);
         topology.leave_out(self.out_names());
         Ok(topology)
     }

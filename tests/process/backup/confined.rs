@@ -24,7 +24,7 @@ fn assert_confined(cluster: &ProcessCluster, region: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_confined_keyspace_is_read_from_outside_only_by_choice() {
-    let mut cluster = start("regions = [\"eu\"]").await;
+    let mut cluster = start("regions = [\"eu\"]\nconfined = false").await;
     cluster.retry("eu-1", "put ada Lisbon -k people").await;
     cluster.spawn(
         "watch",
@@ -36,7 +36,7 @@ async fn a_confined_keyspace_is_read_from_outside_only_by_choice() {
     assert_eq!(cluster.ended("watch").await.code(), Some(2));
     assert_has(&cluster.log("watch"), &["is confined to eu"]);
 
-    let create = "keyspace create cache --redis --max-size 1MB --evict --regions eu --confined";
+    let create = "keyspace create cache --redis --max-size 1MB --evict --regions eu";
     cluster.succeed("us-1", create);
     cluster.write("all.ndjson", "{\"key\":\"k\",\"member\":\"m\"}\n");
     let refusal = "is confined to eu, and the endpoint is in us";
@@ -56,12 +56,13 @@ async fn a_confined_keyspace_is_read_from_outside_only_by_choice() {
     );
     cluster.succeed("us-1", "import all.ndjson -k people");
 
-    let printed = cluster.expect(2, "us-1", "backup refused");
+    let printed = cluster.expect(1, "us-1", "backup partial");
     assert_has(
         &printed,
         &[refusal, "--skip-confined", "--include-confined"],
     );
-    assert!(!cluster.path("refused").exists());
+    assert_has(&printed, &["0 lines", "not saved: keyspace people"]);
+    cluster.succeed("us-1", "restore partial -k default");
 
     let printed = cluster.succeed("us-1", "backup skipped --skip-confined");
     assert_has(
@@ -96,7 +97,7 @@ async fn a_rebuild_keeps_the_confinement_of_the_backup_and_that_of_the_cluster()
     let old = start("").await;
     old.retry("eu-1", "put ada Lisbon -k people").await;
     old.succeed("eu-1", "backup open");
-    old.succeed("eu-1", "keyspace set people --regions eu --confined");
+    old.succeed("eu-1", "keyspace set people --regions eu");
     old.succeed("eu-1", "backup confined");
     let rebuild = |name| format!("restore {} --rebuild --replace", old.path(name).display());
 
@@ -104,7 +105,7 @@ async fn a_rebuild_keeps_the_confinement_of_the_backup_and_that_of_the_cluster()
     assert_confined(&old, "eu");
 
     // Its partitions differ, so the keyspace is dropped and created again.
-    let new = start("regions = [\"us\"]\nconfined = true\npartitions = 2").await;
+    let new = start("regions = [\"us\"]\npartitions = 2").await;
     let printed = new.succeed("us-1", &rebuild("open"));
     assert_has(
         &printed,

@@ -10,8 +10,7 @@ use crate::harness::{
 
 /// The regions `eu` and `us`, with one node each. The keyspace `local` is only in `eu`.
 async fn two_regions(name: &str) -> ProcessCluster {
-    let local =
-        "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nreplication = 1\nregions = [\"eu\"]\n";
+    let local = "[[keyspace]]\nname = \"local\"\nmerge = \"lww\"\nreplication = 1\nregions = [\"eu\"]\nconfined = false\n";
     let cluster =
         ProcessCluster::launch(&topology_with(name, &[("eu", 1), ("us", 1)], "", local)).await;
     cluster.succeed("us-1", "upgrade finish");

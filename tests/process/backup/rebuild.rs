@@ -28,6 +28,7 @@ async fn one_command_brings_back_keyspaces_data_and_tokens() {
         name = "people"
         merge = "lww"
         regions = ["eu"]
+        confined = false
         conflicts_kept_s = 60
         [[keyspace]]
         name = "redis"
@@ -125,7 +126,8 @@ async fn a_rebuild_waits_for_the_region_that_decides() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
-    let more = "[[keyspace]]\nname = \"orders\"\nmerge = \"lww\"\nregions = [\"eu\"]\n";
+    let more =
+        "[[keyspace]]\nname = \"orders\"\nmerge = \"lww\"\nregions = [\"eu\"]\nconfined = false\n";
     let mut cluster =
         ProcessCluster::launch(&topology_with("shop", &[("us", 1), ("eu", 1)], "", more)).await;
     for line in [
@@ -185,7 +187,7 @@ async fn a_keyspace_that_has_grown_is_refused_only_if_it_has_lost_its_data() {
     let names = ["lost", "emptied", "replaced", "regrown"];
     let entry = |name| {
         format!(
-            "[[keyspace]]\nname = \"{name}\"\nmerge = \"lww\"\nregions = [\"eu\"]\npartitions = 2\n"
+            "[[keyspace]]\nname = \"{name}\"\nmerge = \"lww\"\nregions = [\"eu\"]\nconfined = false\npartitions = 2\n"
         )
     };
     let text = topology_with(

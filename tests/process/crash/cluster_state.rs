@@ -9,8 +9,7 @@ use crate::harness::{ProcessCluster, free_port, topology_with, until};
 
 const NODES: [&str; 3] = ["us-1", "eu-1", "ap-1"];
 /// In one region, so that expired keys are deleted at once.
-const REDIS: &str =
-    "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\nregions = [\"eu\"]\nreplication = 1\n";
+const REDIS: &str = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\nregions = [\"eu\"]\nconfined = false\nreplication = 1\n";
 
 async fn start(name: &str) -> ProcessCluster {
     let text = topology_with(name, &[("us", 1), ("eu", 1), ("ap", 1)], "", REDIS);

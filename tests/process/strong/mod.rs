@@ -77,7 +77,7 @@ impl File {
         for (name, merge) in [(LOCKS, "lww"), (STRONG, "redis")] {
             writeln!(
                 text,
-                "[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\nstrong = true\nregions = {voters:?}"
+                "[[keyspace]]\nname = \"{name}\"\nmerge = \"{merge}\"\nstrong = true\nregions = {voters:?}\nconfined = false"
             )
             .unwrap();
         }

@@ -1,9 +1,10 @@
 //! Data of earlier releases opens, and a cluster is upgraded while clients read and write.
 //!
 //! `tests/fixtures/level-1-data.tar.gz` is the data directory of a `dev` cluster of commit 8fd2e43.
-//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 to 10.
+//! `STERNA_OLD_BIN` names a build of an earlier release with cluster version 7 to 11.
 
 mod cluster_versions;
+mod defaults;
 mod full_disks;
 mod redis_load;
 mod stuck_replication;
@@ -331,7 +332,7 @@ async fn new_nodes_take_the_version_of_nodes_of_an_earlier_release() {
     let mut cluster = ProcessCluster::new(&text);
     let nodes = ["eu-1", "us-1", "us-2"];
     // They found the cluster together, and the old node comes last.
-    cluster.start_all(&["eu-1"]).await;
+    cluster.begin_alone(&["eu-1"]).await;
     cluster.start("us-1");
     start_old(&mut cluster, "us-2", &program);
     // Then a whole region joins with empty disks.
@@ -345,10 +346,9 @@ async fn new_nodes_take_the_version_of_nodes_of_an_earlier_release() {
         cluster.wipe("eu-1");
         cluster.start("eu-1");
     }
-    let listed = cluster.succeed("us-2", "ls");
-    // Before cluster version 7, nodes listed only at `eventual`, and the command warns of that.
-    let has_warned = listed.contains("earlier release");
-    assert_eq!(has_warned, !tells_version, "{listed}");
+    // Before cluster version 7, nodes listed only at `eventual`, and the command does not settle for that.
+    let listed = cluster.run("us-2", "ls");
+    assert_eq!(listed.status.success(), tells_version, "{listed:?}");
 }
 
 /// The program of an earlier release. Without one, the test must return.

@@ -88,6 +88,25 @@ impl Context {
         layout.cluster_version == NO_CLUSTER_VERSION && self.witnessing.roster.iter().any(is_absent)
     }
 
+    /// Whether this node must learn the cluster version before it knows the members of a partition.
+    ///
+    /// Regions have different numbers of replicas only with [`Feature::RegionalReplication`]. If the cluster turns out to lack that, the
+    /// other voters of a group that this node has founded would never take part. A region that an operator lets begin alone has no roster.
+    /// It cannot learn the version before it has its groups, and then takes one with that feature.
+    pub(crate) fn awaits_replication(&self, partition: PartitionId) -> bool {
+        let layout = &self.config.layout;
+        if layout.cluster_version != NO_CLUSTER_VERSION || self.witnessing.roster.is_empty() {
+            return false;
+        }
+
+        let here = layout.replicas(partition, layout.region).len();
+        let mut counts = layout
+            .nodes
+            .values()
+            .map(|region| layout.replicas(partition, *region).len());
+        counts.any(|count| count > 0 && count < here)
+    }
+
     /// The mark of a partition in this region, unless its loss is accepted.
     pub(crate) fn open_mark(&self, partition: PartitionId) -> Option<u32> {
         let marks = &self.witnessing.received_marks;

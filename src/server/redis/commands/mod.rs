@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_evaluator::{ByName, RedisVersion, Reply, parse_integer};
-use sterna_placement::{Keyspace, Topology};
+use sterna_placement::Keyspace;
 
 use crate::api::commands::wrong_arity;
 use crate::api::{Api, NodeHandle};
@@ -318,7 +318,7 @@ impl ClientState {
             None => error("ERR value is not an integer or out of range"),
             Some([_, timeout]) if *timeout < 0 => error("ERR timeout is negative"),
             Some(_) => match api.redis_keyspace(&self.caller) {
-                Ok(keyspace) => Reply::count(replicas(keyspace, &api.topology) / 2),
+                Ok(keyspace) => Reply::count(replicas(keyspace, api) / 2),
                 Err(_) => Reply::ZERO,
             },
         }
@@ -342,12 +342,13 @@ impl ClientState {
     }
 }
 
-/// The size of a keyspace's Raft groups.
-fn replicas(keyspace: &Keyspace, topology: &Topology) -> usize {
-    let each = usize::from(keyspace.replication);
+/// The size of the Raft groups that take this node's writes to a keyspace.
+fn replicas<N: NodeHandle>(keyspace: &Keyspace, api: &Api<N>) -> usize {
     if !keyspace.is_strong {
-        return each;
+        return keyspace.replication_in(api.own_region).into();
     }
+
+    let (topology, each) = (&api.topology, usize::from(keyspace.replication));
     let regions = keyspace
         .regions
         .iter()

@@ -1,0 +1,185 @@
+//! The defaults of a keyspace that depend on the cluster version: `confined` and `replication`.
+//!
+//! A file is always parsed with the newest defaults. Nodes of earlier releases compute the placement from the same text, so a cluster keeps
+//! their defaults until its upgrade is finished ([`Topology::at_version`]).
+
+use std::collections::BTreeMap;
+
+use sterna_core::{Feature, RegionId};
+
+use super::change::describe;
+use super::document::Document;
+use super::{Keyspace, Revision, Topology};
+
+/// What holds for a keyspace where its entry in the file is silent.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyspaceDefaults {
+    /// The default of `confined`.
+    pub(super) is_confined: bool,
+    /// The replicas in each region. Empty if the file sets `replication`, or the keyspace is strong.
+    pub(super) replicas: BTreeMap<RegionId, u16>,
+}
+
+impl Keyspace {
+    /// The replicas of each partition in a region. A strong keyspace has fewer if the region has fewer nodes.
+    pub fn replication_in(&self, region: RegionId) -> u16 {
+        let own = self.defaults.replicas.get(&region);
+        own.copied().unwrap_or(self.replication)
+    }
+
+    /// The replicas in each region for people: `3`, or `1-3` if the regions differ.
+    pub fn replication_text(&self) -> String {
+        let counts = self.regions.iter().map(|it| self.replication_in(*it));
+        match counts.min().filter(|least| *least < self.replication) {
+            Some(least) => format!("{least}-{}", self.replication),
+            None => self.replication.to_string(),
+        }
+    }
+
+    /// Whether it has as many replicas as `other` in each of its regions.
+    pub fn has_replication_of(&self, other: &Self) -> bool {
+        let mut regions = self.regions.iter();
+        regions.all(|it| self.replication_in(*it) == other.replication_in(*it))
+    }
+
+    /// This keyspace with the newest defaults.
+    #[must_use]
+    pub fn upgraded(&self) -> Self {
+        let mut upgraded = self.clone();
+        upgraded.defaults = self.newest_defaults.clone();
+        upgraded.replication = upgraded.default_counts().max().unwrap_or(self.replication);
+        upgraded
+    }
+
+    /// The default numbers of replicas in the regions that it is not leaving.
+    fn default_counts(&self) -> impl Iterator<Item = u16> {
+        let regions = self.defaults.replicas.iter();
+        let staying = regions.filter(|(region, _)| !self.closing.contains(region));
+        staying.map(|(_, count)| *count)
+    }
+
+    fn take_defaults_of(&mut self, cluster_version: u16) {
+        if !Feature::ConfinedByDefault.is_in(cluster_version) {
+            self.defaults.is_confined = false;
+        }
+
+        // The smallest region decided for all.
+        if !Feature::RegionalReplication.is_in(cluster_version) {
+            self.replication = self.default_counts().min().unwrap_or(self.replication);
+            for count in self.defaults.replicas.values_mut() {
+                *count = self.replication;
+            }
+        }
+    }
+
+    /// Describes the options of `next` that only take effect with the upgrade, because they state today's defaults. Without such a line,
+    /// the change would count as none, and an operator could not keep these defaults.
+    pub(super) fn describe_kept_defaults(&self, next: &Self) -> Option<String> {
+        let (before, after) = (self.upgraded(), next.upgraded());
+        let mut options = Vec::new();
+
+        if self.has_replication != next.has_replication && self.has_replication_of(next) {
+            let (old, new) = (before.replication_text(), after.replication_text());
+            options.push(("replicas after the upgrade", old, new));
+        }
+        if self.confined != next.confined && self.is_confined() == next.is_confined() {
+            let [old, new] = [before, after].map(|it| it.is_confined().to_string());
+            options.push(("confined after the upgrade", old, new));
+        }
+
+        let has_earlier_defaults = |it: &Self| it.defaults != it.newest_defaults;
+        let is_due = has_earlier_defaults(self) || has_earlier_defaults(next);
+        describe(&format!("change keyspace {}", self.name), options).filter(|_| is_due)
+    }
+}
+
+impl Topology {
+    /// This topology with the defaults of a cluster version.
+    #[must_use]
+    pub fn at_version(mut self, cluster_version: u16) -> Self {
+        let copy = self.growth.as_mut().map(|(_, copy)| copy);
+        for keyspace in self.keyspaces.iter_mut().chain(copy) {
+            keyspace.take_defaults_of(cluster_version);
+        }
+        self
+    }
+
+    /// This topology with the newest defaults.
+    #[must_use]
+    pub fn upgraded(&self) -> Self {
+        let mut upgraded = self.clone();
+        let copy = upgraded.growth.as_mut().map(|(_, copy)| copy);
+        for keyspace in upgraded.keyspaces.iter_mut().chain(copy) {
+            *keyspace = keyspace.upgraded();
+        }
+        upgraded
+    }
+}
+
+impl Revision {
+    /// This first revision of the topology `file`, for a node that has yet to learn the cluster version.
+    ///
+    /// A region that begins alone founds its Raft groups before it has a version, and then takes the newest. So the node places its
+    /// replicas by the newest defaults from the start.
+    #[must_use]
+    pub fn for_empty_node(&self, file: &Topology) -> Self {
+        let has_all_defaults = |version: u16| file.clone().at_version(version) == *file;
+        if has_all_defaults(self.cluster_version) {
+            return self.clone();
+        }
+
+        let features = [Feature::ConfinedByDefault, Feature::RegionalReplication];
+        let needed = features.map(Feature::cluster_version);
+        self.with_version(needed.into_iter().fold(self.cluster_version, u16::max))
+    }
+
+    /// Completes an upgrade from `before`, and describes what the new defaults change.
+    ///
+    /// The strong keyspaces that exist may serve other regions on purpose, so they get `confined = false`.
+    pub(super) fn adopt_defaults(&mut self, before: &Self) -> Vec<String> {
+        // Each revision was parsed when it was made or read.
+        let Ok(topology) = before.topology() else {
+            return Vec::new();
+        };
+
+        let mut lines = Vec::new();
+        for old in &topology.keyspaces {
+            let mut new = old.upgraded();
+            new.take_defaults_of(self.cluster_version);
+            let mut confinement = (old.is_confined(), new.is_confined());
+
+            if old.is_strong && !old.is_confined() && new.is_confined() {
+                self.state_as_open(&old.name);
+                // By this line, `sterna topology apply` notices that an older file would undo the exception.
+                confinement = (true, false);
+            }
+
+            let (was, is) = confinement;
+            lines.extend(describe(
+                &format!("change keyspace {}", old.name),
+                [
+                    (
+                        "replicas in each region",
+                        old.replication_text(),
+                        new.replication_text(),
+                    ),
+                    ("confined", was.to_string(), is.to_string()),
+                ],
+            ));
+        }
+        lines
+    }
+
+    /// Writes `confined = false`, also into the text to which an abort would return.
+    fn state_as_open(&mut self, keyspace: &str) {
+        for text in std::iter::once(&mut self.text).chain(&mut self.unfinished) {
+            if let Ok(mut document) = Document::parse(text) {
+                document.set(keyspace, "confined", Some(false.into()));
+                *text = document.to_string();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

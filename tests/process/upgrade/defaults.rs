@@ -1,0 +1,149 @@
+//! The defaults of `replication` and `confined`, in new clusters and across `upgrade finish`.
+
+use crate::harness::{ProcessCluster, assert_has, topology, topology_with, until};
+
+use super::begin_at_version;
+
+const US: [&str; 3] = ["us-1", "us-2", "us-3"];
+const UNEVEN: [(&str, usize); 2] = [("us", 3), ("eu", 1)];
+const KEYS: usize = 12;
+
+/// The keyspace `default` has four partitions.
+fn with_default_replication(text: &str) -> String {
+    text.replace("replication = 1\n", "")
+}
+
+async fn launch_at_version_11(text: &str) -> ProcessCluster {
+    let mut cluster = ProcessCluster::new(text);
+    let nodes = cluster.nodes();
+    for node in &nodes {
+        begin_at_version(&cluster, node, 11);
+    }
+    cluster.rejoin(&nodes).await;
+    cluster
+}
+
+async fn write_keys(cluster: &ProcessCluster) {
+    for number in 0..KEYS {
+        cluster.retry("us-1", &format!("put k{number} v")).await;
+    }
+}
+
+/// The replicas of the keyspace `default` on these nodes together.
+fn replicas(cluster: &ProcessCluster, nodes: &[&str]) -> usize {
+    let on_node = |node: &&str| {
+        let digests = cluster.get(node, "digests");
+        let partitions = digests["partitions"].as_array().unwrap().iter();
+        partitions.filter(|it| it["keyspace"] == "default").count()
+    };
+    nodes.iter().map(on_node).sum()
+}
+
+/// Waits until us has three replicas of each partition, and checks that it needs neither eu nor the disk of us-1.
+async fn assert_outlives_a_disk(cluster: &mut ProcessCluster) {
+    until("us has three replicas", async || {
+        replicas(cluster, &US) == 12
+    })
+    .await;
+
+    cluster.kill(&["us-1"]);
+    cluster.wipe("us-1");
+    cluster.start("us-1");
+    for number in 0..KEYS {
+        cluster.retry("us-1", &format!("get k{number}")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_region_that_begins_without_the_small_one_outlives_a_disk() {
+    let mut cluster = ProcessCluster::new(&with_default_replication(&topology("uneven", &UNEVEN)));
+    cluster.begin_alone(&US).await;
+    write_keys(&cluster).await;
+    assert_outlives_a_disk(&mut cluster).await;
+
+    cluster.rejoin(&["eu-1"]).await;
+    cluster.retry("eu-1", "verify").await;
+    assert_eq!(replicas(&cluster, &["eu-1"]), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_adds_replicas_where_there_are_three_nodes() {
+    let text = with_default_replication(&topology("uneven", &UNEVEN));
+    let mut cluster = launch_at_version_11(&text).await;
+    write_keys(&cluster).await;
+    cluster.retry("us-1", "verify").await;
+
+    // Empty nodes expect three replicas, until they learn that the cluster has an earlier version.
+    cluster.kill(&US);
+    US.iter().for_each(|node| cluster.wipe(node));
+    cluster.rejoin(&US).await;
+    cluster.retry("us-1", "verify").await;
+    assert_eq!(replicas(&cluster, &US), 4);
+
+    let printed = cluster.succeed("us-1", "upgrade finish");
+    assert_has(&printed, &["default: replicas in each region 1 -> 1-3"]);
+
+    // `verify` counts the replicas, and a write shows that they vote.
+    cluster.retry("us-1", "verify").await;
+    cluster.kill(&["eu-1"]);
+    write_keys(&cluster).await;
+    assert_outlives_a_disk(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_adds_no_replicas_without_room() {
+    let text = with_default_replication(&topology("full", &UNEVEN));
+    let cluster = launch_at_version_11(&text).await;
+    write_keys(&cluster).await;
+
+    let limit = "[limits]\ndisk_low_bytes = \"1000TB\"\n";
+    cluster.write("low.toml", text.replace("[limits]\n", limit));
+    cluster.succeed("us-1", "topology apply low.toml --yes");
+
+    let refusal = cluster.expect(2, "us-1", "upgrade finish");
+    assert_has(&refusal, &["needs about", "--replication 1"]);
+    assert_eq!(cluster.cluster_version("us-1").await, 11);
+
+    cluster.succeed("us-1", "keyspace set default --replication 1");
+    cluster.succeed("us-1", "upgrade finish");
+    assert_eq!(replicas(&cluster, &US), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_confines_all_but_the_strong_keyspaces_that_exist() {
+    let entry = |name, options| {
+        format!("[[keyspace]]\nname = '{name}'\nmerge = 'lww'\nregions = ['eu']\n{options}\n")
+    };
+    let more = entry("people", "") + &entry("shared", "") + &entry("locks", "strong = true");
+    let text = topology_with("open", &[("us", 1), ("eu", 1)], "", &more);
+    let cluster = launch_at_version_11(&text).await;
+
+    let is_shown_in_us = |keyspace: &str| {
+        let response = cluster.http("us-1", &format!("GET /v1/keys/{keyspace}/ada"), "");
+        response.body.contains("Lisbon")
+    };
+    for keyspace in ["people", "shared", "locks"] {
+        cluster
+            .retry("eu-1", &format!("put ada Lisbon -k {keyspace}"))
+            .await;
+        until(keyspace, async || is_shown_in_us(keyspace)).await;
+    }
+    cluster.succeed("us-1", "keyspace set shared --confined=false");
+
+    let printed = cluster.succeed("us-1", "upgrade finish");
+    assert_has(&printed, &["people: confined false -> true"]);
+    assert!(!is_shown_in_us("people") && is_shown_in_us("shared"));
+    cluster.retry("us-1", "get ada -k locks").await;
+
+    let plan = cluster.succeed("us-1", "topology plan topology.toml");
+    assert_has(&plan, &["undoes `change keyspace locks: confined"]);
+
+    // New keyspaces get no exception.
+    cluster
+        .retry("us-1", "keyspace create new --strong --regions eu")
+        .await;
+    assert_has(
+        &cluster.expect(2, "us-1", "get ada -k new"),
+        &["is confined to eu"],
+    );
+}
