@@ -31,7 +31,7 @@ pub(crate) struct CounterArgs {
 enum Action {
     /// Print the value; 0 if there is no counter
     Get(ReadKeyArgs),
-    /// Add a number and print the new value
+    /// Add a number and print the new value, if the token may read it
     Add {
         #[command(flatten)]
         key: KeyArgs,
@@ -78,13 +78,15 @@ impl CounterArgs {
     }
 }
 
-fn print(out: &mut dyn Write, key: &KeyArgs, reply: &JsonReply<Counter>) -> Result<Exit> {
-    let value = reply.body.value;
+/// Prints the value. An addition has none if the token may not read.
+fn print(out: &mut dyn Write, key: &KeyArgs, reply: &JsonReply<Option<Counter>>) -> Result<Exit> {
+    let value = reply.body.as_ref().map(|it| it.value.to_string());
     if key.request.json {
         // Formatted here, because `json!` holds at most 64 bits.
         let session = json!(reply.metadata.session);
+        let value = value.as_deref().unwrap_or("null");
         writeln!(out, "{{\"session\":{session},\"value\":{value}}}")?;
-    } else {
+    } else if let Some(value) = value {
         writeln!(out, "{value}")?;
     }
     key.request.print_session(&reply.metadata)?;

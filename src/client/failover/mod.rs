@@ -199,7 +199,10 @@ impl FailoverClient {
     ) -> Result<i128, Error> {
         let path = &key_path("counter", keyspace, key);
         let body = &json!({ "add": delta });
-        let attempt = |client: Client| async move { client.post_json(path, body).await };
+        let attempt = |client: Client| async move {
+            let client = client.with_header(header::PREFER, Some(header::RETURN_REPRESENTATION))?;
+            client.post_json(path, body).await
+        };
         let reply: JsonReply<Counter> = self
             .send(RequestKind::Write, keyspace, session, attempt)
             .await?;

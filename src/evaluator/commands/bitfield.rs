@@ -6,13 +6,13 @@ use sterna_core::evaluation::Reply;
 use super::arguments::Arguments;
 use super::bits::bit_offset;
 use super::strings::text;
-use super::{Command, Keys, permissions};
+use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("bitfield", -2, Keys::FIRST, bitfield).reading_if(permissions::bitfield_has_get),
+    Command::write("bitfield", -2, Keys::FIRST, bitfield).reading(),
     Command::read("bitfield_ro", -2, Keys::FIRST, |db, mut arguments| {
         let key = arguments.next()?;
         let ops = read_operations(arguments)?;

@@ -14,11 +14,11 @@ use crate::number::parse_integer;
 const BITS_MAX: usize = 1 << 32;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("setbit", 4, Keys::FIRST, setbit),
+    Command::write("setbit", 4, Keys::FIRST, setbit).reading(),
     Command::read("getbit", 3, Keys::FIRST, getbit),
     Command::read("bitcount", -2, Keys::FIRST, bitcount),
     Command::read("bitpos", -3, Keys::FIRST, bitpos),
-    Command::write("bitop", -4, Keys::ALL_BUT_FIRST, bitop),
+    Command::write("bitop", -4, Keys::ALL_BUT_FIRST, bitop).reading(),
 ];
 
 /// Reads a bit offset. Returns the index of its byte, and its mask.

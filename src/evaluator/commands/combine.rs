@@ -30,16 +30,19 @@ pub(super) const COMMANDS: &[Command] = &[
         -4,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Union, "zunionstore"),
-    ),
+    )
+    .reading(),
     Command::write(
         "zinterstore",
         -4,
         Keys::TargetAndCounted,
         |db, arguments| write(db, arguments, Operation::Intersection, "zinterstore"),
-    ),
+    )
+    .reading(),
     Command::write("zdiffstore", -4, Keys::TargetAndCounted, |db, arguments| {
         write(db, arguments, Operation::Difference, "zdiffstore")
-    }),
+    })
+    .reading(),
     Command::read("zintercard", -3, Keys::Counted(1), zintercard),
 ];
 

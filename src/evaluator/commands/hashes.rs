@@ -51,8 +51,8 @@ pub(super) const COMMANDS: &[Command] = &[
         let pairs = fields.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
         Ok(Reply::Map(pairs.collect()))
     }),
-    Command::write("hincrby", 4, Keys::FIRST, hincrby),
-    Command::write("hincrbyfloat", 4, Keys::FIRST, hincrbyfloat),
+    Command::write("hincrby", 4, Keys::FIRST, hincrby).reading(),
+    Command::write("hincrbyfloat", 4, Keys::FIRST, hincrbyfloat).reading(),
     Command::read("hrandfield", -2, Keys::FIRST, hrandfield),
     Command::read("hscan", -3, Keys::FIRST, hscan),
 ];

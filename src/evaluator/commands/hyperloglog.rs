@@ -14,7 +14,8 @@ use crate::types::value::Text;
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("pfadd", -2, Keys::FIRST, pfadd),
     Command::read("pfcount", -2, Keys::EACH, pfcount),
-    Command::write("pfmerge", -2, Keys::EACH, pfmerge),
+    Command::write("pfmerge", -2, Keys::EACH, pfmerge)
+        .reading_if(super::permissions::pfmerge_has_source),
 ];
 
 fn pfadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

@@ -19,13 +19,15 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("type", 2, Keys::FIRST, key_type).no_touch(),
     Command::write("rename", 3, Keys::FIRST_TWO, |db, arguments| {
         rename(db, arguments, Target::Any).map(|_renamed| Reply::OK)
-    }),
+    })
+    .reading(),
     Command::write("renamenx", 3, Keys::FIRST_TWO, |db, arguments| {
         let is_renamed = rename(db, arguments, Target::New)?;
         Ok(Reply::count(usize::from(is_renamed)))
-    }),
-    Command::write("copy", -3, Keys::FIRST_TWO, copy),
-    Command::write("move", 3, Keys::FIRST, move_key),
+    })
+    .reading(),
+    Command::write("copy", -3, Keys::FIRST_TWO, copy).reading(),
+    Command::write("move", 3, Keys::FIRST, move_key).reading(),
 ];
 
 fn delete(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {

@@ -114,7 +114,7 @@ impl Command {
         Self::new(name, arity, Effect::Remove, keys, run)
     }
 
-    /// Marks a write that needs the read permission, because it returns stored values.
+    /// Marks a write that needs the read permission, because it returns stored values, or copies them to where they could be probed.
     const fn reading(self) -> Self {
         Self {
             reads: Reads::Always,
@@ -185,8 +185,8 @@ pub(crate) enum Effect {
 
 /// Whether a command needs the permission to read.
 ///
-/// Without it, a client learns what HTTP tells it, too: whether a key or element was there, how many there are, and the counter or the
-/// bits that it has changed (`INCR`, `SETBIT` and their like).
+/// A write needs it wherever Redis refuses a user with only `%W` for the key, and also if it replies with a stored value. Without it, a
+/// client learns only whether a key or element was there, and how many there are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reads {
     Never,

@@ -5,6 +5,7 @@ use sterna_core::evaluation::{Access, WriteAccess};
 
 use super::{Command, Effect, Keys, Reads};
 use crate::error::{Error, Result};
+use crate::number::parse_integer;
 use crate::scripts::ScriptUse;
 
 /// Checks everything but single keys. `command` begins with its name.
@@ -42,7 +43,6 @@ pub(super) fn check_as(
         return Err(lacks_permission(name, "write"));
     }
     let reads = || match found.reads {
-        _ if access.writes == WriteAccess::Data && returns_number(found.name, command) => true,
         Reads::Never => false,
         Reads::Always => true,
         Reads::If(has_option) => has_option(command),
@@ -70,20 +70,10 @@ fn flushes_scripts(found: &Command, command: &[Bytes]) -> bool {
     found.name == "script" && matches!(ScriptUse::of(command), Some(ScriptUse::Flush))
 }
 
-/// Whether a write replies with a stored number or stored bits. The permission `write` allows that without `read`.
-fn returns_number(name: &str, command: &[Bytes]) -> bool {
-    match name {
-        "incr" | "incrby" | "incrbyfloat" | "decr" | "decrby" | "hincrby" | "hincrbyfloat"
-        | "zincrby" | "setbit" | "bitfield" => true,
-        // The last two arguments are a score and a member.
-        "zadd" => command
-            .iter()
-            .skip(2)
-            .rev()
-            .skip(2)
-            .any(|it| it.eq_ignore_ascii_case(b"incr")),
-        _ => false,
-    }
+/// Whether a `ZADD` replies with the new score. Its last two arguments are a score and a member, and so no options.
+pub(super) fn zadd_has_incr(command: &[Bytes]) -> bool {
+    let mut options = command.iter().skip(2).rev().skip(2);
+    options.any(|option| option.eq_ignore_ascii_case(b"incr"))
 }
 
 /// Whether a `SET` replies with the old value. Its options follow the value.
@@ -92,8 +82,13 @@ pub(super) fn set_has_get(command: &[Bytes]) -> bool {
     options.any(|option| option.eq_ignore_ascii_case(b"get"))
 }
 
-/// Whether a `BITFIELD` has the operation `GET`. No valid argument of an operation is that word.
-pub(super) fn bitfield_has_get(command: &[Bytes]) -> bool {
-    let mut words = command.iter().skip(2);
-    words.any(|word| word.eq_ignore_ascii_case(b"get"))
+/// Whether a `PFMERGE` names a key beside its target.
+pub(super) fn pfmerge_has_source(command: &[Bytes]) -> bool {
+    command.len() > 2
+}
+
+/// Whether an `EVAL` or one of its variants declares keys.
+pub(super) fn script_has_keys(command: &[Bytes]) -> bool {
+    let count = command.get(2).and_then(|count| parse_integer(count));
+    count.is_some_and(|count| count > 0)
 }

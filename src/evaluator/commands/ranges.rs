@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("zrevrangebylex", -4, Keys::FIRST, |db, arguments| {
         zrange(db, arguments, Form::new(By::Name, Direction::Down))
     }),
-    Command::write("zrangestore", -5, Keys::FIRST_TWO, zrangestore),
+    Command::write("zrangestore", -5, Keys::FIRST_TWO, zrangestore).reading(),
     Command::read("zcount", 4, Keys::FIRST, |db, arguments| {
         count(db, arguments, By::Score)
     }),

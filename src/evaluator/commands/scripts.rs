@@ -22,9 +22,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .not_in_scripts(),
 ];
 
-/// Access is checked for each command that the script calls.
+/// Access is checked for each command that the script calls. As in Redis, a script that declares keys also needs to read them.
 const fn eval_command(name: &'static str, run: Handler) -> Command {
     Command::new(name, -3, Effect::None, Keys::Counted(2), run)
+        .reading_if(super::permissions::script_has_keys)
         .routed(Routing::Joint)
         .not_in_scripts()
 }

@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
     }),
     Command::remove("spop", -2, Keys::FIRST, spop).reading(),
     Command::read("srandmember", -2, Keys::FIRST, srandmember),
-    Command::write("smove", 4, Keys::FIRST_TWO, smove),
+    Command::write("smove", 4, Keys::FIRST_TWO, smove).reading(),
     Command::read("sinter", -2, Keys::EACH, |db, arguments| {
         combine(db, Operation::Intersection, arguments.rest()).map(members)
     }),
@@ -46,13 +46,16 @@ pub(super) const COMMANDS: &[Command] = &[
     }),
     Command::write("sinterstore", -3, Keys::EACH, |db, arguments| {
         store(db, Operation::Intersection, arguments)
-    }),
+    })
+    .reading(),
     Command::write("sunionstore", -3, Keys::EACH, |db, arguments| {
         store(db, Operation::Union, arguments)
-    }),
+    })
+    .reading(),
     Command::write("sdiffstore", -3, Keys::EACH, |db, arguments| {
         store(db, Operation::Difference, arguments)
-    }),
+    })
+    .reading(),
     Command::read("sintercard", -3, Keys::Counted(1), sintercard),
     Command::read("sscan", -3, Keys::FIRST, sscan),
 ];

@@ -17,7 +17,7 @@ use crate::types::value::{Kind as _, Value};
 use crate::{REPLY_BYTES_MAX, REPLY_TOO_LARGE};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("sort", -2, Keys::Sort, sort).reading_if(|command| target(command).is_none()),
+    Command::write("sort", -2, Keys::Sort, sort).reading(),
     Command::read("sort_ro", -2, Keys::FIRST, |db, mut arguments| {
         let key = arguments.next()?;
         let options = Options::read(arguments)?;

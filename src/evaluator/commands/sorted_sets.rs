@@ -19,14 +19,16 @@ use crate::types::sorted_set::{Fractions, ScoreEntry, SortedSet};
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("zadd", -4, Keys::FIRST, |db, arguments| {
         zadd(db, arguments, Options::default())
-    }),
+    })
+    .reading_if(super::permissions::zadd_has_incr),
     Command::write("zincrby", 4, Keys::FIRST, |db, arguments| {
         let options = Options {
             adds: true,
             ..Options::default()
         };
         zadd(db, arguments, options)
-    }),
+    })
+    .reading(),
     Command::remove("zrem", -3, Keys::FIRST, zrem),
     Command::read("zcard", 2, Keys::FIRST, zcard),
     Command::read("zscore", 3, Keys::FIRST, zscore),

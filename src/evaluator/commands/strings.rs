@@ -32,15 +32,18 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("msetnx", -3, Keys::PAIRS, msetnx),
     Command::write("incr", 2, Keys::FIRST, |db, mut arguments| {
         add(db, arguments.next()?, 1)
-    }),
+    })
+    .reading(),
     Command::write("decr", 2, Keys::FIRST, |db, mut arguments| {
         add(db, arguments.next()?, -1)
-    }),
+    })
+    .reading(),
     Command::write("incrby", 3, Keys::FIRST, |db, mut arguments| {
         add(db, arguments.next()?, arguments.integer()?)
-    }),
-    Command::write("decrby", 3, Keys::FIRST, decrby),
-    Command::write("incrbyfloat", 3, Keys::FIRST, incrbyfloat),
+    })
+    .reading(),
+    Command::write("decrby", 3, Keys::FIRST, decrby).reading(),
+    Command::write("incrbyfloat", 3, Keys::FIRST, incrbyfloat).reading(),
     Command::write("append", 3, Keys::FIRST, append),
     Command::read("strlen", 2, Keys::FIRST, |db, mut arguments| {
         Ok(Reply::count(text(db, arguments.next()?)?.len()))

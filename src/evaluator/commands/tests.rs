@@ -9,7 +9,7 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluated, Evaluation, Statement, Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
-use sterna_core::{Limits, Time, Wall};
+use sterna_core::{CLUSTER_VERSION, Feature, Limits, Time, Wall};
 use sterna_wire::resp::encode_all;
 
 use super::{Effect, Keys, all, find};
@@ -60,14 +60,11 @@ const OPTIONS: &str = "set k:a v get|set k:a v NX GET|set k:a get|zadd k:z incr 
     zadd k:z infinity incr|bitfield k:a incrby u8 0 1 GET u8 8|sort k:l get store|\
     sort k:l get k:*|script flush|script FLUSH async|script load return(2)|publish k:c m";
 
-/// The commands whose samples a token may use that can only write. Their replies have no stored value but the counter or bits that
-/// they change.
-const WRITES: &str = "append decr decrby del eval expire expireat flushall flushdb hdel hmset hset hsetnx incr incrby linsert lpush \
-    lpushx lrem lset ltrim move mset msetnx persist pexpire pexpireat place psetex publish rename renamenx rpush rpushx sadd set setex spublish \
-    setnx smove srem unlink xadd xdel xsetid xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore \
-    geoadd pfadd restore xack xgroup bitfield bitop copy geosearchstore hincrby hincrbyfloat incrbyfloat pfmerge sdiffstore setbit \
-    setrange sinterstore sort sunionstore zdiffstore zincrby zinterstore zrangestore zunionstore \
-    hexpire hpexpire hexpireat hpexpireat hpersist hsetex";
+/// The commands whose samples a token may use that can only write. Redis 7.4 allows those that it has to a user with `%W~*`.
+const WRITES: &str = "append del expire expireat flushall flushdb hdel hmset hset hsetnx linsert lpush lpushx lrem lset ltrim mset \
+    msetnx persist pexpire pexpireat place psetex publish rpush rpushx sadd set setex spublish setnx srem unlink xadd xdel xsetid \
+    xtrim zadd zrem zremrangebylex zremrangebyrank zremrangebyscore geoadd pfadd restore xack xgroup setrange hexpire hpexpire \
+    hexpireat hpexpireat hpersist hsetex";
 /// Those whose samples any token may use.
 const PLAIN: &str = "echo evalsha evalsha_ro ping script select sterna.notify time unwatch";
 
@@ -110,6 +107,14 @@ fn with_prefix() -> Access {
 }
 
 fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
+    // With `FlushVectors`, a flush would wait for a round after that of the setup.
+    let mut words = statements.iter().flat_map(|it| &it.commands).flatten();
+    let cluster_version = if words.any(|word| word == "flushall" || word == "flushdb") {
+        Feature::FlushVectors.cluster_version() - 1
+    } else {
+        CLUSTER_VERSION
+    };
+
     let setup = batch(pipeline(SETUP));
     let batch = CommandBatch {
         access: access.clone(),
@@ -120,6 +125,7 @@ fn round(access: &Access, statements: Vec<Statement>) -> EvalRound {
             now: Wall(1_000_000),
             closed: Wall(0),
         },
+        cluster_version,
         key_bytes_max: BYTES_MAX,
         value_bytes_max: BYTES_MAX,
         ..round_of([setup, batch].map(Task::commands).into())
@@ -149,7 +155,7 @@ fn check_refused(access: &Access, statement: Statement, error: &str) {
     let mut statements = pipeline(if access.writes == WriteAccess::None {
         "exists k:a|exists k:b"
     } else {
-        "incr k:before|incr k:after"
+        "append k:before 1|append k:after 1"
     });
     let (_, expected) = evaluate(round(access, statements.clone()));
     let shown = format!("{statement:?}");
@@ -166,7 +172,7 @@ fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     let mut queued = commands(if access.writes == WriteAccess::None {
         "get k:a"
     } else {
-        "incr k:first|publish k:c m"
+        "append k:first 1|publish k:c m"
     });
     queued.push(command.clone());
     let aborted = format!("EXECABORT Transaction discarded because of: {error}");
@@ -174,7 +180,7 @@ fn check_refused_everywhere(access: &Access, command: &Command, error: &str) {
     let first = if access.writes == WriteAccess::None {
         ""
     } else {
-        "redis.call('incr','k:first')"
+        "redis.call('append','k:first',1)"
     };
     let script = in_script(first, command);
     let (reply, _) = evaluate(round(access, vec![alone(script.clone())]));
@@ -264,9 +270,7 @@ fn each_token_allows_the_same_alone_in_a_transaction_and_in_a_script() {
     };
     let (_, unchanged) = evaluate(round(&reader, Vec::new()));
     let flushes = commands("script flush|script FLUSH async");
-    let reading = commands(
-        "set k:a v get|set k:a v NX GET|bitfield k:a incrby u8 0 1 GET u8 8|sort k:l get store|sort k:l get k:*",
-    );
+    let reading = commands("set k:a v get|set k:a v NX GET|zadd k:z incr 0 m|zadd k:z XX INCR 0 m");
     let on_all_keys = "dbsize flushall flushdb keys randomkey scan";
     for command in [commands(SAMPLES), commands(OPTIONS)].concat() {
         let is_in = |names: &str| names.split(' ').any(|name| name == command[0]);

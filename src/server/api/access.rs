@@ -177,8 +177,14 @@ impl Caller {
         if !is_allowed {
             return Err(forbidden(format!("the token `{name}` does not allow this")));
         }
-        if keyspace.is_none_or(|wanted| token.allows(wanted)) {
+        let Some(wanted) = keyspace.filter(|it| !token.allows(it)) else {
             return Ok(());
+        };
+
+        if token.dropped_keyspaces.contains_key(wanted) {
+            return Err(forbidden(format!(
+                "the token is for an earlier keyspace `{wanted}`, which was dropped: the present one needs a new token"
+            )));
         }
         let allowed = Vec::from_iter(token.keyspaces()).join("`, `");
         Err(forbidden(format!("the token is for keyspace `{allowed}`")))
@@ -210,15 +216,9 @@ impl Caller {
         )))
     }
 
-    /// Checks a write that returns a stored value, after [`Caller::check`]. The permission `write` suffices for that.
-    pub(crate) fn check_returning_write(&self) -> Result<(), Error> {
-        if self.write_access() == WriteAccess::All || self.check(Privilege::Read, None).is_ok() {
-            return Ok(());
-        }
-        Err(forbidden(
-            "this write returns the new value, so the token needs the permission `read`, too"
-                .to_owned(),
-        ))
+    /// Whether the answer to a write may have stored values, or hashes of them.
+    pub(crate) fn may_read(&self) -> bool {
+        self.check(Privilege::Read, None).is_ok()
     }
 
     /// Checks the access to a key, after [`Caller::check`].

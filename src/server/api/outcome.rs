@@ -94,6 +94,10 @@ pub(super) fn outcome_error(
             )
         }
         Outcome::Refused(refusal) => refused(*refusal, request, topology),
+        // The `ETag` of a Redis key is a hash of only its value, against which a client could test guesses.
+        Outcome::Denied(Denied::Condition(_)) if !request.caller.may_read() => {
+            denied(Denied::Condition(None), request.names, limits)
+        }
         Outcome::Denied(denied) => self::denied(*denied, request.names, limits),
         Outcome::NotYet => not_yet(request, region_name(topology, here)),
         Outcome::Written(_)

@@ -42,7 +42,8 @@ pub(super) const COMMANDS: &[Command] = &[
     }),
     Command::write("geosearchstore", -8, Keys::FIRST_TWO, |db, arguments| {
         search(db, arguments, Form::Options, Target::First)
-    }),
+    })
+    .reading(),
 ];
 
 /// Converts the coordinates to scores, and runs `ZADD`.

@@ -1,12 +1,13 @@
 //! A key's counter: additions, reads and resets.
 
-use axum::http::Method;
+use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use serde::Deserialize;
 use sterna_core::{Data, ReadWhat, WriteOp};
+use sterna_wire::header::{PREFER, RETURN_REPRESENTATION};
 use sterna_wire::json::Counter;
 
-use crate::api::{ClientWrite, Error, NodeHandle};
+use crate::api::{ClientWrite, Error, NodeHandle, Privilege};
 use crate::http::problem::Problem;
 use crate::http::request::body::BodyLimit;
 use crate::http::request::options::{OptionHeader, READ_OPTIONS};
@@ -42,7 +43,9 @@ pub(crate) async fn answer<N: NodeHandle>(
         Method::POST => {
             let allowed = [OptionHeader::Session, OptionHeader::IdempotencyKey];
             let request = key_request.context(&allowed)?;
-            request.caller.check_returning_write()?;
+            if demands_value(&key_request.parts.headers) {
+                request.caller.check(Privilege::Read, None)?;
+            }
 
             let key = key_request.key()?;
             let idempotency_key = key_request.options.idempotency_key()?;
@@ -51,6 +54,10 @@ pub(crate) async fn answer<N: NodeHandle>(
                 idempotency_key,
                 ..ClientWrite::new(key, WriteOp::Add(add))
             };
+            if !request.caller.may_read() {
+                return key_request.write(write, &request).await;
+            }
+
             let (written, session) = http.api.write(write, &request).await?;
             let value = written.counter.unwrap_or_default();
             Ok(http.json(&Counter { value }, &session))
@@ -58,4 +65,10 @@ pub(crate) async fn answer<N: NodeHandle>(
         Method::DELETE => key_request.delete(WriteOp::ResetCounter).await,
         _ => Ok(bad_method("GET, HEAD, POST, DELETE")),
     }
+}
+
+/// Whether the client cannot do without the new value. If it may not read that, it is refused before anything is added.
+fn demands_value(headers: &HeaderMap) -> bool {
+    let mut preferences = headers.get_all(PREFER).iter();
+    preferences.any(|it| it == RETURN_REPRESENTATION)
 }

@@ -53,9 +53,10 @@ async fn the_commands_of_the_endpoint_keep_to_the_token() {
     assert!(format!("{:?}", server.fake.take_call()).contains("LOAD"));
 
     let mut writer = client_with(&server, "w", token("w", &[Write])).await;
-    let forbidden = "SUBSCRIBE c|PUBSUB CHANNELS|GETEX k|SET k x NX GET|BLPOP k 0";
+    let forbidden =
+        "SUBSCRIBE c|PUBSUB CHANNELS|GETEX k|SET k x NX GET|BLPOP k 0|INCR k|RENAME k n";
     check_refused(&mut writer, forbidden).await;
-    assert_eq!(writer.call("INCR k").await, ":1|");
+    assert_eq!(writer.call("SETNX k 1").await, ":1|");
 
     let prefixed = AccessToken {
         prefix: Some("[ab]".to_owned()),
