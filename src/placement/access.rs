@@ -37,6 +37,10 @@ pub struct AccessToken {
     /// Further keyspaces of a token with a `keyspace`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_keyspaces: Vec<String>,
+    /// Those of its keyspaces that were dropped, and whose names later ones have taken, each with the `generation` that it had. The token
+    /// cannot use the later ones. The cluster sets it, since cluster version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dropped_keyspaces: BTreeMap<String, Option<u64>>,
     /// The keyspace of Redis clients that choose none. If unset, they get `keyspace`, or else the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_keyspace: Option<String>,
@@ -63,9 +67,10 @@ impl AccessToken {
             .map(String::as_str)
     }
 
-    /// Whether the token may use a keyspace.
+    /// Whether the token may use the keyspace that has this name now.
     pub fn allows(&self, keyspace: &str) -> bool {
-        self.keyspace.is_none() || self.keyspaces().any(|name| name == keyspace)
+        let is_named = self.keyspace.is_none() || self.keyspaces().any(|name| name == keyspace);
+        is_named && !self.dropped_keyspaces.contains_key(keyspace)
     }
 
     /// The name of the keyspace for Redis clients that choose none. It may have been dropped, or be for HTTP only.
@@ -140,6 +145,12 @@ impl Revision {
                 let why = format!("there is no token `{name}`: see `sterna token list`");
                 return Err(ChangeError::Impossible(why));
             }
+            Some(token) if !token.dropped_keyspaces.is_empty() => {
+                let why = format!(
+                    "token `{name}` is for a keyspace that was dropped: create one for present keyspaces"
+                );
+                return Err(ChangeError::Impossible(why));
+            }
             Some(token) => {
                 revision
                     .tokens
@@ -177,6 +188,11 @@ impl Revision {
             return refuse("was changed or revoked meanwhile: look at it again");
         }
         self.check_permissions(&token)?;
+
+        // A new secret must not open a keyspace that has only taken the name of the token's own.
+        let mut dropped = old.dropped_keyspaces.clone();
+        dropped.retain(|keyspace, _| token.keyspaces().any(|it| it == keyspace));
+        token.dropped_keyspaces = dropped;
 
         // A new secret alone must not lead clients to another keyspace.
         if token.other_keyspaces != old.other_keyspaces
@@ -216,6 +232,18 @@ impl Revision {
         let mut entries = self.history.iter();
         let last = entries.rfind(|entry| entry.changes.iter().any(is_about_token))?;
         Some(last.at_ms)
+    }
+
+    /// The last change that has taken access away: a revocation, the replacement of a token, or a confinement.
+    pub fn last_restriction(&self) -> Option<&ChangeEntry> {
+        let restricts = |change: &String| {
+            change.starts_with("revoke ")
+                || change.starts_with("replace token ")
+                || change.contains("confined false -> true")
+        };
+
+        let mut entries = self.history.iter();
+        entries.rfind(|entry| entry.changes.iter().any(restricts))
     }
 
     fn check_permissions(&self, token: &AccessToken) -> Result<(), ChangeError> {
@@ -301,6 +329,8 @@ impl Revision {
         entry: &ChangeEntry,
     ) -> Result<(BTreeMap<String, AccessToken>, KeptDefaults), ChangeError> {
         let mut tokens = self.tokens.clone();
+        self.bind_tokens(&mut tokens, next);
+
         let mut kept = self.kept_defaults.clone();
         let is_new = |keyspace: &&str| {
             before.keyspace_named(keyspace).is_none() && next.redis_keyspace(keyspace).is_some()

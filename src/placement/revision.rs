@@ -37,6 +37,9 @@ pub struct Revision {
     pub removed: BTreeSet<String>,
     /// The names of keyspaces that were dropped and not created again.
     pub dropped: BTreeMap<String, DroppedKeyspace>,
+    /// By name, the dropped keyspaces whose names later ones have taken, while they can come back. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_drops: BTreeMap<String, Vec<DroppedKeyspace>>,
     /// Access tokens by name.
     pub tokens: BTreeMap<String, AccessToken>,
     /// The certificates that nodes refuse. Since cluster version 11.
@@ -164,6 +167,7 @@ impl Revision {
             unfinished: Vec::new(),
             removed: BTreeSet::new(),
             dropped: BTreeMap::new(),
+            earlier_drops: BTreeMap::new(),
             tokens: BTreeMap::new(),
             revocations: BTreeMap::new(),
             history: Vec::new(),
@@ -311,7 +315,7 @@ impl Revision {
         }
         self.kept_defaults.apply_to(&mut topology);
         topology.leave_out(self.out_names());
-        Ok(topology)
+        Ok(topology.at_version(self.cluster_version))
     }
 
     /// The topology of a node that only exports. It also has the keyspaces that were dropped together with all their regions, since no
@@ -332,6 +336,7 @@ impl Revision {
             }
         }
 
+        let mut topology = topology.at_version(self.cluster_version);
         topology.close_keyspaces();
         Ok(topology)
     }
@@ -353,6 +358,10 @@ impl Revision {
         let text = if is_abort {
             text.to_owned()
         } else {
+            let listed = Topology::parse(file, text)?;
+            let checked = before.check_reused_names(&listed, &self.undoable_drops(entry.at_ms));
+            checked.map_err(ChangeError::Impossible)?;
+
             keep_keyspaces(file, text, &before)?
         };
         let (text, kept) = keep_addresses(file, &text, &before, &is_working)?;
@@ -384,16 +393,17 @@ impl Revision {
         text: String,
         entry: ChangeEntry,
     ) -> Result<Self, ChangeError> {
-        let before = Topology::parse("topology", &self.text)?;
+        let before = Topology::parse("topology", &self.text)?.at_version(self.cluster_version);
         let next = Topology::parse(file, &text)?;
-        let text = self.reuse_names(text, &next, &entry)?;
-        let next = Topology::parse(file, &text)?;
+        let text = self.reuse_names(text, [&before, &next], &entry)?;
+        let next = Topology::parse(file, &text)?.at_version(self.cluster_version);
         if next.cluster_version() > self.cluster_version {
             return Err(ChangeError::Impossible(format!(
                 "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
                  values above 4 MiB and locations need 7; tables and `region_peer` need 8; caps, priorities, `whole_sets`, kept conflicts of \
                  tables, `staged_bytes_max`, `reveal_wait_ms` and `compress_between_zones` need 9; `causal`, `raft_archive_bytes_max` and \
-                 `even_placement` need 10; `out_after_s`, `confined`, `purge_every_s`, `ordered_lists` and `refuse_after_s` need 11), \
+                 `even_placement` need 10; `out_after_s`, `confined`, `purge_every_s`, `ordered_lists` and `refuse_after_s` need 11; \
+                 `encrypted_volumes` needs 12), \
                  but the cluster version is {}, so that nodes of earlier releases can take part: type `sterna upgrade finish` first",
                 next.cluster_version(),
                 self.cluster_version
@@ -431,6 +441,7 @@ impl Revision {
             unfinished,
             removed: removed.cloned().collect(),
             dropped: self.dropped_after(&before, &next, entry.at_ms),
+            earlier_drops: self.earlier_drops_after(&next, entry.at_ms),
             created_at_ms: self.created_after(&before, &next, entry.at_ms),
             tokens,
             kept_defaults,
@@ -527,18 +538,18 @@ impl Revision {
     /// The next revision, with a higher cluster version. From then on, nodes that do not support it are refused.
     #[must_use]
     pub fn raise(&self, cluster_version: u16, entry: ChangeEntry) -> Self {
-        let revision = Self {
+        let mut revision = Self {
             epoch: self.epoch + 1,
             kept_defaults: self.kept_defaults_at(cluster_version),
             ..self.with_version(cluster_version)
         };
-        revision.with_entry(ChangeEntry {
-            changes: vec![format!(
-                "finish the upgrade from cluster version {} to {cluster_version}",
-                self.cluster_version
-            )],
-            ..entry
-        })
+
+        let mut changes = vec![format!(
+            "finish the upgrade from cluster version {} to {cluster_version}",
+            self.cluster_version
+        )];
+        changes.extend(revision.adopt_defaults(self));
+        revision.with_entry(ChangeEntry { changes, ..entry })
     }
 
     pub(super) fn with_entry(mut self, entry: ChangeEntry) -> Self {

@@ -97,11 +97,19 @@ pub(super) async fn restore(
         }
 
         // A token keeps the names of dropped keyspaces, but a new one cannot have them.
-        if token.keyspace.is_some() && !token.keyspaces().any(exists) {
+        let dropped = std::mem::take(&mut token.dropped_keyspaces);
+        let is_usable = |name: &str| exists(name) && !dropped.contains_key(name);
+        if token.keyspace.is_some() && !token.keyspaces().any(is_usable) {
             writeln!(out, "left out token {name}, whose keyspaces were dropped")?;
             continue;
         }
-        token.other_keyspaces.retain(|it| exists(it));
+        token.other_keyspaces.retain(|it| is_usable(it));
+
+        // Without this, the token would get the later keyspace that has the name of its first. With it, the cluster refuses the token.
+        token.dropped_keyspaces = dropped;
+        token
+            .dropped_keyspaces
+            .retain(|name, _| token.keyspace.as_ref() == Some(name));
 
         let body = json!({"name": name, "token": token});
         let create = || client.post_json::<Value>("/v1/tokens", &body);

@@ -5,6 +5,7 @@
 //! - A keyspace that takes the name of a dropped one gets a `generation`, and with it a new id.
 //! - A keyspace that has grown keeps its `partitions` when a file has fewer, and has a `first_id`.
 
+mod drops;
 mod stated;
 
 use std::collections::BTreeMap;
@@ -15,10 +16,7 @@ use toml_edit::{Array, Value};
 
 use super::document::{Document, without_units};
 use super::traffic::BY_CAP_COMMAND;
-use super::{
-    ChangeEntry, ChangeError, DroppedKeyspace, Keyspace, MergePolicy, Revision, Topology,
-    TopologyError,
-};
+use super::{ChangeEntry, ChangeError, Keyspace, MergePolicy, Revision, Topology, TopologyError};
 
 pub use stated::{first_ids, keyspace_options, with_kept_defaults};
 
@@ -81,8 +79,9 @@ pub fn keep_keyspaces(file: &str, text: &str, present: &Topology) -> Result<Stri
     let next = Topology::parse(file, &text)?;
     let text = with_grown_partitions(text, &next, present)?;
     let text = with_ids(text, &next, |it| {
-        let old = present.keyspace_named(&it.name);
-        Ok::<_, TopologyError>(old.map(Keyspace::id_options).unwrap_or_default())
+        // The generation of a keyspace that the cluster lacks chooses which drop the file undoes.
+        let known = present.keyspace_named(&it.name).unwrap_or(it);
+        Ok::<_, TopologyError>(known.id_options())
     })?;
     match present
         .default_keyspace()
@@ -273,42 +272,16 @@ impl Revision {
         }
         // Only the operator can say where the data of a confined keyspace may be.
         let is_on = |option| options.get(option) == Some(&Json::Bool(true));
-        if is_on("strong") && !is_on("confined") {
+        if is_on("strong") && !is_on("confined") && !options.contains_key("regions") {
             let regions = topology.regions.iter().map(|region| region.name.as_str());
-            options.entry("regions").or_insert(regions.collect());
+            options.insert("regions".to_owned(), regions.collect());
+
+            // Nobody has chosen these regions, so the keyspace also serves those that are added later.
+            if Feature::ConfinedByDefault.is_in(self.cluster_version) {
+                options.insert("confined".to_owned(), json!(false));
+            }
         }
         options
-    }
-
-    /// Decides for each keyspace with the name of a dropped one whether that comes back with its data, or begins empty.
-    pub(super) fn reuse_names(
-        &self,
-        text: String,
-        next: &Topology,
-        entry: &ChangeEntry,
-    ) -> Result<String, ChangeError> {
-        with_ids(text, next, |keyspace| {
-            let Some(old) = self.dropped.get(&keyspace.name) else {
-                return Ok(keyspace.id_options());
-            };
-            if !entry.is_by_command() && entry.at_ms.saturating_sub(old.at_ms) <= UNDO_MAX_MS {
-                if old.merge == keyspace.kind() {
-                    return Ok((old.generation, old.first_id));
-                }
-                // A mistake in an attempt to undo the drop must not cost the data.
-                return Err(ChangeError::Impossible(format!(
-                    "keyspace `{}` was dropped and comes back with its data, so it must be `{}`: correct that in the file. Only for an empty one, use `sterna keyspace create`",
-                    keyspace.name, old.merge
-                )));
-            }
-            self.require(
-                Feature::Generations,
-                &format!("the name of the dropped keyspace `{}`", keyspace.name),
-            )?;
-            // A cluster that began with the file of another one has generations above its epoch.
-            let latest = self.epoch.max(old.generation.unwrap_or(0));
-            Ok((Some(latest + 1), None))
-        })
     }
 
     /// The times of creation after a change. A keyspace that comes back with its data gets none.
@@ -320,10 +293,7 @@ impl Revision {
     ) -> BTreeMap<u32, u64> {
         let mut created = BTreeMap::new();
         for keyspace in &next.keyspaces {
-            let dropped = self.dropped.get(&keyspace.name);
-            let is_back =
-                dropped.is_some_and(|old| (old.generation, old.first_id) == keyspace.id_options());
-            let is_new = !is_back && before.keyspace_named(&keyspace.name).is_none();
+            let is_new = !self.is_back(keyspace) && before.keyspace_named(&keyspace.name).is_none();
 
             if is_new && Feature::Watermarks.is_in(self.cluster_version) {
                 created.insert(keyspace.id.0, at_ms);
@@ -332,30 +302,6 @@ impl Revision {
             }
         }
         created
-    }
-
-    /// The keyspaces that are dropped after a change.
-    pub(super) fn dropped_after(
-        &self,
-        before: &Topology,
-        next: &Topology,
-        at_ms: u64,
-    ) -> BTreeMap<String, DroppedKeyspace> {
-        let mut dropped = self.dropped.clone();
-        dropped.extend(before.keyspaces.iter().map(|old| {
-            let (merge, (generation, first_id)) = (old.kind(), old.id_options());
-            (
-                old.name.clone(),
-                DroppedKeyspace {
-                    at_ms,
-                    merge,
-                    generation,
-                    first_id,
-                },
-            )
-        }));
-        dropped.retain(|name, _| next.keyspace_named(name).is_none());
-        dropped
     }
 }
 

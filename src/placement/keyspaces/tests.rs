@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use sterna_core::growth::Decision;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 
+use crate::document::Document;
 use crate::keyspaces::UNDO_MAX_MS;
 use crate::tests::{at, change};
 use crate::{AccessToken, ChangeError, Keyspace, KeyspaceChange, MergePolicy, Revision, Topology};
@@ -189,7 +190,8 @@ fn a_reused_name_has_a_new_id_that_no_file_changes() {
         1
     );
     let plain = second.text.replace("\ngeneration =", "\n# generation =");
-    assert_eq!(change(&second, &plain), Err(ChangeError::Same));
+    let later = second.change("f", &plain, at(UNDO_MAX_MS + 1), |_| true);
+    assert_eq!(later, Err(ChangeError::Same));
     // Another cluster begins with that file, and gets to the same epoch.
     let mut other = Revision::first("f", &second.text).unwrap();
     assert_eq!(id(&other, "cache"), second_id);
@@ -199,12 +201,149 @@ fn a_reused_name_has_a_new_id_that_no_file_changes() {
         id(&command(&other, "cache", again()).unwrap(), "cache"),
         second_id
     );
-    assert_eq!(id(&change(&second, &FILE).unwrap(), "cache"), second_id);
+    let later = second.change("f", &FILE, at(UNDO_MAX_MS + 1), |_| true);
+    assert_eq!(id(&later.unwrap(), "cache"), second_id);
     let dropped = command(&second, "cache", KeyspaceChange::Drop).unwrap();
-    assert_eq!(id(&change(&dropped, &FILE).unwrap(), "cache"), second_id);
+    assert_eq!(
+        id(&change(&dropped, &second.text).unwrap(), "cache"),
+        second_id
+    );
     assert_ne!(
         id(&command(&dropped, "cache", again()).unwrap(), "cache"),
         second_id
+    );
+}
+
+/// Drops `cache`, and creates that name again.
+fn recreated(from: &Revision) -> Revision {
+    let dropped = command(from, "cache", KeyspaceChange::Drop).unwrap();
+    command(&dropped, "cache", create(json!({"merge": "redis"}))).unwrap()
+}
+
+/// The names of the tokens that may use `cache`.
+fn users(revision: &Revision) -> String {
+    let tokens = revision.tokens.iter().filter(|(_, it)| it.allows("cache"));
+    Vec::from_iter(tokens.map(|(name, _)| name.as_str())).join(" ")
+}
+
+#[test]
+fn a_file_undoes_the_drop_of_its_generation_and_each_token_stays_with_its_keyspace() {
+    let first = with_token(&cluster(), "all", "").unwrap();
+    let first = with_token(&first, "first", "redis cache").unwrap();
+    let second = with_token(&recreated(&first), "second", "cache").unwrap();
+    let third = with_token(&recreated(&second), "third", "cache").unwrap();
+    assert_eq!(users(&third), "all third");
+    assert!(third.tokens["first"].allows("redis"));
+
+    let refusal = change(&third, &first.text).unwrap_err().to_string();
+    assert!(
+        refusal.contains("first type `sterna keyspace drop cache`"),
+        "{refusal}"
+    );
+
+    let mut present = third.clone();
+    for (wanted, tokens) in [
+        (&first, "all first"),
+        (&third, "all third"),
+        (&second, "all second"),
+    ] {
+        let dropped = command(&present, "cache", KeyspaceChange::Drop).unwrap();
+        present = change(&dropped, &wanted.text).unwrap();
+
+        let restored = id(&present, "cache");
+        assert_eq!(
+            (restored, users(&present).as_str()),
+            (id(wanted, "cache"), tokens)
+        );
+        assert!(!present.created_at_ms.contains_key(&restored.0));
+    }
+}
+
+#[test]
+fn a_file_whose_drop_is_too_old_gets_no_other_data() {
+    let first = with_token(&cluster(), "first", "cache").unwrap();
+    let second = recreated(&first);
+    let drop_at = |ms| {
+        second
+            .change_keyspace("cache", KeyspaceChange::Drop, at(ms))
+            .unwrap()
+    };
+    let apply_at = |ms| drop_at(ms).change("f", &first.text, at(ms), |_| true);
+
+    assert_eq!(
+        id(&apply_at(UNDO_MAX_MS).unwrap(), "cache"),
+        id(&first, "cache")
+    );
+    let refusal = apply_at(UNDO_MAX_MS + 1).unwrap_err().to_string();
+    assert!(refusal.contains("give it `generation = 3`"), "{refusal}");
+
+    let empty = drop_at(0)
+        .change("f", &first.text, at(UNDO_MAX_MS + 1), |_| true)
+        .unwrap();
+    assert!(
+        ![&first, &second]
+            .map(|it| id(it, "cache"))
+            .contains(&id(&empty, "cache"))
+    );
+    assert!(users(&empty).is_empty() && empty.earlier_drops.is_empty());
+}
+
+#[test]
+fn a_file_from_before_a_growth_undoes_a_drop_and_tokens_outlast_both() {
+    let advance =
+        |from: &Revision, decision| from.advance_growth(from.epoch, decision, at(0)).unwrap();
+
+    for before in [cluster(), recreated(&cluster()).finish(at(0)).unwrap()] {
+        let before = with_token(&before, "app", "cache").unwrap();
+        let growing = before.begin_growth("cache", 64, &[], at(0)).unwrap();
+        let grown = advance(&advance(&growing, Decision::Close), Decision::Switch);
+        assert_eq!(users(&grown), "app");
+
+        let mut file = Document::parse(&before.text).unwrap();
+        file.set("cache", "partitions", Some(64.into()));
+        let dropped = command(&recreated(&grown), "cache", KeyspaceChange::Drop).unwrap();
+        let undone = change(&dropped, &file.to_string()).unwrap();
+        assert_eq!(
+            (id(&undone, "cache"), users(&undone).as_str()),
+            (id(&grown, "cache"), "app")
+        );
+    }
+}
+
+#[test]
+fn tokens_of_version_11_keep_what_they_have_and_get_no_later_keyspace() {
+    let old = with_token(&cluster().with_version(11), "app", "cache").unwrap();
+    let reused = recreated(&old);
+    let json = serde_json::to_string(&reused).unwrap();
+    assert!(
+        !json.contains("dropped_keyspaces") && !json.contains("earlier_drops"),
+        "{json}"
+    );
+    assert_eq!(users(&reused.raise(12, at(0))), "app");
+
+    let dropped = command(&old, "cache", KeyspaceChange::Drop).unwrap();
+    let created = command(&dropped.raise(12, at(0)), "cache", create(json!({})));
+    assert_eq!(users(&created.unwrap()), "");
+}
+
+#[test]
+fn neither_a_new_secret_nor_a_copy_of_a_token_gets_the_later_keyspace() {
+    let reused = recreated(&with_token(&cluster(), "app", "cache").unwrap());
+    let old = reused.tokens["app"].clone();
+    assert!(
+        reused
+            .change_token("copy", Some(old.clone()), at(0))
+            .is_err()
+    );
+
+    let new = AccessToken {
+        hash: "another".to_owned(),
+        keyspace: old.keyspace.clone(),
+        ..AccessToken::default()
+    };
+    assert_eq!(
+        users(&reused.replace_token("app", [old, new], at(0)).unwrap()),
+        ""
     );
 }
 

@@ -8,15 +8,18 @@ use sterna_placement::{Keyspace, Permission};
 
 use crate::metrics::Op;
 
-use super::{Api, Caller, Error, ErrorKind, NodeHandle, RequestContext};
+use super::{Api, Caller, Error, ErrorKind, NodeHandle, Privilege, RequestContext};
 
 impl<N: NodeHandle> Api<N> {
     /// The Redis keyspace of a caller: that of its token, or else the default one.
     pub(crate) fn find_redis_keyspace(&self, caller: &Caller) -> Option<&Keyspace> {
         match caller.token() {
-            Some(token) => self
-                .topology
-                .redis_keyspace(token.redis_keyspace(&self.topology)?),
+            Some(token) => {
+                let name = token.redis_keyspace(&self.topology)?;
+                self.topology
+                    .redis_keyspace(name)
+                    .filter(|_| token.allows(name))
+            }
             None => self.topology.default_keyspace(),
         }
     }
@@ -24,7 +27,12 @@ impl<N: NodeHandle> Api<N> {
     /// The Redis keyspace of a caller, or an error that explains why it has none.
     pub(crate) fn redis_keyspace(&self, caller: &Caller) -> Result<&Keyspace, Error> {
         self.find_redis_keyspace(caller).ok_or_else(|| {
-            let message = match caller.token().and_then(|token| token.redis_keyspace(&self.topology)) {
+            let name = caller.token().and_then(|token| token.redis_keyspace(&self.topology));
+            if name.is_some() && let Err(refusal) = caller.check(Privilege::Authenticated, name) {
+                return refusal;
+            }
+
+            let message = match name {
                 Some(name) if self.topology.keyspace_named(name).is_none() => format!("keyspace `{name}` was dropped"),
                 Some(name) => format!("the token is for keyspace `{name}`, which is not for Redis clients"),
                 None if !self.supports(Feature::Redis) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),

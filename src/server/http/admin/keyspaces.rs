@@ -32,10 +32,8 @@ pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
             .iter()
             .filter_map(|id| topology.region(*id));
         let tokens = revision.tokens.iter().filter(|(_, token)| {
-            token
-                .keyspaces()
-                .chain(token.redis_keyspace(&topology))
-                .any(|it| it == name)
+            let mut named = token.keyspaces().chain(token.redis_keyspace(&topology));
+            named.any(|it| it == name) && token.allows(name)
         });
         KeyspaceSettings {
             name: name.to_owned(),
