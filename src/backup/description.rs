@@ -23,6 +23,9 @@ pub(super) struct Description {
     /// A backup stores these with its keyspaces, because a segment also has dropped ones.
     #[serde(skip)]
     pub(super) keyspace_options: BTreeMap<String, KeyspaceOptions>,
+    /// Whether the caller's token lacks keyspaces, which the status therefore leaves out.
+    #[serde(skip)]
+    pub(super) hides_keyspaces: bool,
     /// They have hashes in place of their secrets. `None` if the caller was no administrator.
     pub(super) tokens: Option<BTreeMap<String, AccessToken>>,
     /// The holders of revoked certificates, by the ids of the revocations. `None` like `tokens`, and in earlier releases.
@@ -63,6 +66,7 @@ impl Description {
             founders: status.founders,
             epoch: status.epoch,
             keyspace_options: status.keyspace_options,
+            hides_keyspaces: status.hides_keyspaces,
             tokens: None,
             revocations: None,
             lost: BTreeSet::new(),

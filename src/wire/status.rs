@@ -36,6 +36,9 @@ pub struct FullStatus {
     /// The options with which each keyspace could be created again.
     #[serde(default)]
     pub keyspace_options: BTreeMap<String, Map<String, Value>>,
+    /// Whether the cluster has keyspaces that the caller's token may not use. The answer leaves them out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hides_keyspaces: bool,
     /// The keyspaces that have grown, with the ids that they began with. Earlier releases do not send it.
     #[serde(default)]
     pub first_ids: BTreeMap<String, u32>,
@@ -58,13 +61,6 @@ impl FullStatus {
             let mut reasons = self.identified.answer.not_ready.iter();
             reasons.any(|why| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`"))
         })
-    }
-
-    /// Like the field, but also for earlier releases.
-    pub fn is_export_only(&self) -> bool {
-        let warnings = &self.identified.answer.warnings;
-        self.is_export_only
-            .unwrap_or_else(|| warnings.iter().any(|it| it == EXPORT_ONLY))
     }
 }
 

@@ -5,25 +5,25 @@ use std::sync::Arc;
 use serde::Serialize;
 use sterna_core::node::METADATA;
 use sterna_core::{CLUSTER_VERSION, NodeId};
-use sterna_placement::healing::Census;
+use sterna_placement::healing::{Census, Group, GroupId};
 use sterna_placement::{Keyspace, Placement, Region, Revision, Topology};
 
-use crate::api::{Caller, NodeHandle, Privilege};
+use crate::api::{NodeHandle, Privilege};
 
-use super::Console;
 use super::report::Report;
 use super::survey::Survey;
+use super::{Console, Visible};
 
 /// The cluster as the node `me` sees it.
 pub(super) struct Cluster<'a> {
+    /// That of `visible`. The placement and the census have all keyspaces, but no names.
     pub(super) topology: &'a Topology,
     pub(super) placement: &'a Placement,
     pub(super) revision: Arc<Revision>,
     pub(super) me: NodeId,
     pub(super) survey: &'a Survey,
     pub(super) census: Census<'a>,
-    /// Who asks.
-    pub(super) caller: &'a Caller,
+    pub(super) visible: &'a Visible<'a>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -54,18 +54,18 @@ impl<'a> Cluster<'a> {
     pub(super) fn new<N: NodeHandle>(
         console: &'a Console<N>,
         survey: &'a Survey,
-        caller: &'a Caller,
+        visible: &'a Visible<'a>,
     ) -> Self {
         let revision = console.api.node.revision();
-        let topology = &*console.api.topology;
+        let whole = &*console.api.topology;
         Self {
-            census: survey.census(Arc::clone(&revision), topology, console.layout()),
-            topology,
+            census: survey.census(Arc::clone(&revision), whole, console.layout()),
+            topology: &visible.topology,
             placement: console.placement(),
             revision,
             me: console.api.node.node(),
             survey,
-            caller,
+            visible,
         }
     }
 
@@ -75,12 +75,17 @@ impl<'a> Cluster<'a> {
         regions.flat_map(|region| self.survey.reports(region))
     }
 
+    /// The Raft groups that the caller may see.
+    pub(super) fn visible_groups(&self) -> impl Iterator<Item = (&GroupId, &Group)> {
+        let groups = self.census.groups().iter();
+        groups.filter(|((_, partition), _)| self.visible.has_keyspace(partition.keyspace))
+    }
+
     /// Whether the caller may learn of a key or a table.
     pub(super) fn may_read(&self, keyspace: &Keyspace, name: &[u8]) -> bool {
-        self.caller
-            .check(Privilege::Read, Some(&keyspace.name))
-            .is_ok()
-            && self.caller.check_key(name).is_ok()
+        let caller = self.visible.caller;
+        caller.check(Privilege::Read, Some(&keyspace.name)).is_ok()
+            && caller.check_key(name).is_ok()
     }
 
     pub(super) fn state_of(&self, region: &Region) -> RegionState {

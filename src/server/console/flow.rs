@@ -37,6 +37,9 @@ pub struct Flow {
     /// See [`Backlog::outruns_link`].
     #[serde(skip)]
     pub(super) is_outrun: bool,
+    /// The keyspace with the largest backlog, if the topology has it.
+    #[serde(skip)]
+    pub(super) largest: Option<String>,
 }
 
 /// The replication of one keyspace.
@@ -114,6 +117,9 @@ impl Flow {
             }
         }
 
+        let largest = sending.as_ref().and_then(End::largest);
+        let largest = largest.and_then(|id| topology.keyspace(id));
+
         let backlog = sending.map(|end| total_backlog(&end.all()));
         let total = Progress {
             // Nodes of earlier releases report these two, but only for the whole link.
@@ -137,6 +143,7 @@ impl Flow {
             keyspaces,
             is_heard: receivers.iter().map(|it| it.is_heard).max(),
             is_outrun: backlog.is_some_and(|it| it.outruns_link()),
+            largest: largest.map(|it| it.name.clone()),
         }
     }
 }
@@ -187,6 +194,12 @@ impl<'a> End<'a> {
 
     fn of(&self, keyspace: KeyspaceId) -> &[&'a FlowReport] {
         self.0.get(&keyspace).map_or(&[], Vec::as_slice)
+    }
+
+    /// The keyspace with the largest backlog.
+    fn largest(&self) -> Option<KeyspaceId> {
+        let ids = self.0.keys().copied();
+        ids.max_by_key(|id| total_backlog(self.of(*id)).bytes)
     }
 
     fn all(self) -> Vec<&'a FlowReport> {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use crate::api::{Caller, ItemName, NodeHandle, Privilege, SlowCommand, millis, region_name};
 use crate::metrics::{CacheStats, Lookups};
 
-use super::Console;
 use super::cluster::Cluster;
 use super::questions::{Question, ask};
 use super::recorder::rounded;
 use super::report::{BusyKey, KeyspaceReport};
 use super::strong::StrongRegion;
 use super::survey::{self, ANSWER_TIMEOUT, CACHE_TTL};
+use super::{Console, Visible};
 
 /// How many of a keyspace's busiest keys are shown.
 const BUSIEST_SHOWN: usize = 10;
@@ -91,21 +91,19 @@ struct PartitionEntry<'a> {
     replicas: Vec<&'a str>,
 }
 
-pub(crate) async fn keyspaces<N: NodeHandle>(
-    console: &Console<N>,
-    caller: &Caller,
+pub(crate) async fn keyspaces<'a, N: NodeHandle>(
+    console: &'a Console<N>,
+    visible: &'a Visible<'_>,
 ) -> impl Serialize {
-    let (survey, mut strong) = tokio::join!(current(console), strong_regions(console, caller));
-    let keyspaces = console.api.topology.keyspaces.iter();
-    let allowed = keyspaces.filter(|keyspace| {
-        caller
-            .check(Privilege::Authenticated, Some(&keyspace.name))
-            .is_ok()
-    });
-    let entries = allowed.map(|keyspace| KeyspaceEntry {
-        strong_regions: strong.remove(&keyspace.id).unwrap_or_default(),
-        ..survey.entry(console, keyspace, caller)
-    });
+    let (survey, mut strong) = tokio::join!(current(console), strong_regions(console, visible));
+    let entries = visible
+        .topology
+        .keyspaces
+        .iter()
+        .map(|keyspace| KeyspaceEntry {
+            strong_regions: strong.remove(&keyspace.id).unwrap_or_default(),
+            ..survey.entry(console, keyspace, visible.caller)
+        });
     Keyspaces {
         keyspaces: entries.collect(),
     }
@@ -148,15 +146,15 @@ async fn current<N: NodeHandle>(console: &Console<N>) -> MutexGuard<'_, Keyspace
 
 async fn strong_regions<N: NodeHandle>(
     console: &Console<N>,
-    caller: &Caller,
+    visible: &Visible<'_>,
 ) -> BTreeMap<KeyspaceId, Vec<StrongRegion>> {
-    let topology = &*console.api.topology;
+    let topology = &*visible.topology;
     let strong = topology.keyspaces.iter().filter(|it| it.is_strong);
     if strong.clone().next().is_none() {
         return BTreeMap::new();
     }
     let survey = survey::current(console).await;
-    let cluster = Cluster::new(console, &survey, caller);
+    let cluster = Cluster::new(console, &survey, visible);
     strong
         .map(|it| (it.id, cluster.strong_regions(it)))
         .collect()

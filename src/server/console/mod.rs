@@ -26,6 +26,7 @@ mod recorder;
 mod report;
 mod strong;
 mod survey;
+mod visible;
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,10 +42,12 @@ use recorder::Recorder;
 use survey::Survey;
 
 pub(crate) use access::access;
-pub(crate) use adoption::await_adoption;
+pub(crate) use adoption::{await_adoption, await_confirmation};
 pub use credentials::LastUses;
-pub(crate) use credentials::{last_uses, node_covered_by, nodes_before};
-pub(crate) use disk_space::{check_space_for_growth, check_space_for_limits};
+pub(crate) use credentials::{last_uses, node_covered_by};
+pub(crate) use disk_space::{
+    check_space_for_growth, check_space_for_limits, check_space_for_upgrade,
+};
 pub(crate) use erasure::erase;
 pub(crate) use files::FILES;
 pub use flow::{Flow, KeyspaceFlow, Progress, Trend};
@@ -56,6 +59,7 @@ pub use overview::RedisActivity;
 pub(crate) use overview::overview;
 pub use playground::NodeCommand;
 pub use playground::Playground;
+pub(crate) use visible::Visible;
 
 /// The console of one node, with one version of the topology.
 #[derive(Debug)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_placement::{NodeDescriptor, Region};
+use sterna_placement::{NodeDescriptor, Region, Topology};
 use sterna_wire::StageTotals;
 use tokio::time::timeout;
 
-use crate::api::{Caller, LastBackup, NodeHandle};
+use crate::api::{LastBackup, NodeHandle};
 use crate::metrics::{Traffic, float};
 
 use super::cluster::{Cluster, RegionState, Upgrade};
@@ -16,7 +16,7 @@ use super::healing::{NodeHealth, Spares, node_health, spares};
 use super::links::{Link, links};
 use super::recorder::{Sample, per_second, rounded};
 use super::report::NodeState;
-use super::{Console, survey};
+use super::{Console, Visible, survey};
 
 /// `GET /v1/cluster`.
 #[derive(Serialize)]
@@ -93,16 +93,16 @@ struct Change {
     progress: Option<f64>,
 }
 
-pub(crate) async fn overview<N: NodeHandle>(
-    console: &Console<N>,
-    caller: &Caller,
+pub(crate) async fn overview<'a, N: NodeHandle>(
+    console: &'a Console<N>,
+    visible: &'a Visible<'_>,
 ) -> impl Serialize {
     // A node that is starting holds reads back for longer than their own time limit.
     let last_backup = timeout(survey::ANSWER_TIMEOUT, console.api.last_backup());
     let (survey, last_backup) = tokio::join!(survey::current(console), last_backup);
 
-    let topology = &*console.api.topology;
-    let cluster = Cluster::new(console, &survey, caller);
+    let topology = &*visible.topology;
+    let cluster = Cluster::new(console, &survey, visible);
     let links = links(topology, &survey);
     Overview {
         cluster: &topology.cluster,
@@ -122,7 +122,7 @@ pub(crate) async fn overview<N: NodeHandle>(
         out_after_s: topology.out_after.map(|it| it.as_secs()),
         spares: spares(&cluster),
         last_backup: last_backup.ok().flatten(),
-        change: change(&cluster),
+        change: change(&cluster, &console.api.topology),
         upgrade: cluster.upgrade(),
     }
 }
@@ -189,15 +189,18 @@ fn node_entry<'a>(cluster: &Cluster<'_>, node: &'a NodeDescriptor) -> NodeEntry<
         report_age_ms: last.map(|(_, at_ms)| survey.at_ms.saturating_sub(*at_ms)),
         report: last.map(|(report, _)| NodeReport {
             state: report.state.clone(),
-            warnings: report.warnings.values().cloned().collect(),
+            warnings: report
+                .warnings
+                .iter()
+                .map(|(topic, text)| cluster.visible.warning(topic, text))
+                .collect(),
         }),
     }
 }
 
-fn change(cluster: &Cluster<'_>) -> Option<Change> {
-    let Cluster {
-        topology, revision, ..
-    } = cluster;
+/// `topology` has all keyspaces, because the nodes count the unsettled partitions of all.
+fn change(cluster: &Cluster<'_>, topology: &Topology) -> Option<Change> {
+    let revision = &cluster.revision;
     if revision.unfinished.is_empty() {
         return None;
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sterna_core::{Collection, Listed};
 
 use crate::api::{Caller, ErrorKind, NodeHandle, Privilege};
-use crate::console;
+use crate::console::{self, Visible};
 
 use super::admin::{
     backups, caps, erasures, keyspaces, nodes, revocations, status, tokens, topology,
@@ -408,6 +408,7 @@ impl Route {
             }
         };
         let name = name.as_deref().unwrap_or_default();
+        let visible = || Visible::new(&api.topology, caller);
         match endpoint {
             Endpoint::Key | Endpoint::Commands => Err(Problem::new(
                 ErrorKind::Internal,
@@ -441,19 +442,19 @@ impl Route {
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Serving => Ok(status::serving(api)),
             Endpoint::MayStop => nodes::may_stop(http, caller, uri).await,
-            Endpoint::Status => Ok(status::status(api)),
+            Endpoint::Status => Ok(status::status(api, &visible())),
             Endpoint::Access => {
                 refuse_foreign(caller)?;
                 Ok(json(&console::access(&http.console, caller)))
             }
-            Endpoint::Cluster => Ok(json(&console::overview(&http.console, caller).await)),
+            Endpoint::Cluster => Ok(json(&console::overview(&http.console, &visible()).await)),
             Endpoint::History => Ok(json(&console::history(&http.console).await)),
-            Endpoint::Keyspaces => Ok(json(&console::keyspaces(&http.console, caller).await)),
+            Endpoint::Keyspaces => Ok(json(&console::keyspaces(&http.console, &visible()).await)),
             Endpoint::Deletions => Ok(json(&api.recent_deletions().await)),
             Endpoint::ReportBackup => backups::report(api, caller, body).await,
             Endpoint::Regions => Ok(status::regions(api)),
-            Endpoint::Region => status::region(api, parameter("{region}")),
-            Endpoint::Digests => Ok(status::digests(api).await),
+            Endpoint::Region => status::region(api, &visible(), parameter("{region}")),
+            Endpoint::Digests => Ok(status::digests(&visible().api(api)).await),
             Endpoint::Leaders => status::leaders(api, parameter("{keyspace}")),
             Endpoint::Topology => Ok(topology::show(api, caller).await),
             Endpoint::ListKeyspaces => Ok(keyspaces::list(api)),
@@ -466,7 +467,7 @@ impl Route {
             Endpoint::RemoveCap => {
                 caps::remove(api, caller, ["{from}", "{to}"].map(parameter)).await
             }
-            Endpoint::Nodes => Ok(json(&console::node_list(&http.console, caller).await)),
+            Endpoint::Nodes => Ok(json(&console::node_list(&http.console, &visible()).await)),
             Endpoint::Hold => nodes::hold(api, caller, parameter("{node}"), body).await,
             Endpoint::Release => nodes::release(api, caller, parameter("{node}")).await,
             Endpoint::Grow => keyspaces::grow(http, caller, name, body).await,
@@ -485,7 +486,7 @@ impl Route {
             Endpoint::CancelPurge => Ok(json(&console::purge::cancel(&http.console).await?)),
             Endpoint::Erasures => erasures::list(api, caller, uri).await,
             Endpoint::Erase => erasures::erase(http, caller, name, &options, body).await,
-            Endpoint::Metrics => Ok(status::metrics(api).await),
+            Endpoint::Metrics => Ok(status::metrics(&visible().api(api)).await),
             Endpoint::OpenApi => Ok(json_bytes(Bytes::from_static(OPENAPI.as_bytes()))),
             Endpoint::Links => dev::links(http),
             Endpoint::ChangeLink => {

@@ -39,7 +39,8 @@ impl Scrape {
                 view.torn.len() as u64,
             );
 
-            for (partition, stall) in &view.stalls {
+            let stalls = view.stalls.iter();
+            for (partition, stall) in stalls.filter(|(it, _)| data.has_keyspace(it.keyspace)) {
                 self.count(
                     "sterna_replication_stalled_seconds",
                     "How long the changes from region `from` have made no progress, although it is reachable.",

@@ -24,8 +24,8 @@ use prometheus::{
     Encoder, Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
     TextEncoder,
 };
-use sterna_core::node::View;
-use sterna_core::{NodeId, RegionId};
+use sterna_core::node::{METADATA, View};
+use sterna_core::{KeyspaceId, NodeId, RegionId};
 use sterna_placement::{Keyspace, Topology};
 use tokio::time::Instant;
 
@@ -152,6 +152,20 @@ pub(crate) struct ScrapeData<'a> {
     pub(crate) expiring_tokens: &'a [ExpiringToken],
     /// `None` if the node has no audit log.
     pub(crate) audit: Option<AuditHealth>,
+}
+
+impl ScrapeData<'_> {
+    /// Whether a keyspace has series. The topology lacks those that are dropped, or that the caller may not see.
+    fn has_keyspace(&self, id: KeyspaceId) -> bool {
+        let copy = self.topology.growth.iter().map(|(_, copy)| copy);
+        id == METADATA
+            || self
+                .topology
+                .keyspaces
+                .iter()
+                .chain(copy)
+                .any(|it| it.id == id)
+    }
 }
 
 impl Metrics {
@@ -566,7 +580,6 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::KeyspaceId;
     use sterna_core::node::RegionView;
     use sterna_core::state::Size;
     use sterna_net::NetStats;

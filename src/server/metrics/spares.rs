@@ -7,7 +7,8 @@ use super::{Scrape, ScrapeData};
 impl Scrape {
     pub(super) fn spares(&self, data: &ScrapeData<'_>) {
         let mut keyspaces: BTreeMap<&str, (i32, u64)> = BTreeMap::new();
-        for (partition, group) in &data.view.groups {
+        let groups = data.view.groups.iter();
+        for (partition, group) in groups.filter(|(it, _)| data.has_keyspace(it.keyspace)) {
             let name = data.topology.keyspace_name(partition.keyspace);
             let (fewest, without) = keyspaces.entry(name).or_insert((i32::MAX, 0));
             *fewest = group.spare().min(*fewest);

@@ -10,12 +10,8 @@ use crate::console::flow::Flow;
 pub(super) fn of_outrun_link(from: &str, to: &str, flow: &Flow) -> Finding {
     let summary = format!("Writes in {from} outrun the link to {to}.");
 
-    let largest = flow
-        .keyspaces
-        .iter()
-        .max_by_key(|it| it.progress.backlog_bytes);
-    let cause = largest.map_or_else(String::new, |it| {
-        format!(", and keyspace {} has the largest part", it.name)
+    let cause = flow.largest.as_ref().map_or_else(String::new, |name| {
+        format!(", and keyspace {name} has the largest part")
     });
     let remedy = match flow.cap_mbit {
         Some(mbit) => format!("raise the cap of {mbit} Mbit/s with `sterna cap set`"),

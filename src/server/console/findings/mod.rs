@@ -1,5 +1,6 @@
 //! Explains what is wrong with the cluster, and what to do. Each root cause is reported once, without its consequences.
 
+mod access;
 mod clients;
 mod contention;
 mod lag;
@@ -80,6 +81,12 @@ fn of_all_nodes(cluster: &Cluster<'_>, links: &[Link<'_>]) -> Vec<Finding> {
         found.extend(stalls::of_region(cluster, region));
         found.extend(spares::of_returned_nodes(cluster, region));
     }
+    found.extend(
+        regions
+            .iter()
+            .filter_map(|it| access::of_region(cluster, it)),
+    );
+
     let works = |name: &str| {
         let region = answering.iter().find(|region| region.name == name);
         region.is_some_and(|region| cluster.state_of(region) != RegionState::Down)
@@ -391,7 +398,8 @@ fn of_warnings(cluster: &Cluster<'_>) -> Vec<Finding> {
             _ => (Info, "node_warning", "A setting should be changed"),
         };
         let summary = format!("{what}, according to {}.", names(&nodes));
-        Finding::new(severity, kind, summary, sentence(text)).at_nodes(cluster, &nodes)
+        let advice = sentence(&cluster.visible.warning(topic, text));
+        Finding::new(severity, kind, summary, advice).at_nodes(cluster, &nodes)
     };
     topics.into_iter().map(of_topic).collect()
 }

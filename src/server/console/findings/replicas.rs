@@ -12,7 +12,8 @@ use super::{Cluster, Finding, names};
 
 /// Describes the worst replica of a node, and counts the others.
 pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> {
-    let all = &cluster.survey.report(node.id)?.catching_up;
+    let reported = cluster.survey.report(node.id)?.catching_up.iter();
+    let all = Vec::from_iter(reported.filter(|(it, _)| cluster.visible.has_keyspace(it.keyspace)));
     let (partition, worst) = all.first()?;
     let partition = cluster.topology.partition_name(*partition);
 

@@ -13,7 +13,7 @@ use super::{Cluster, Finding, names};
 /// One finding for each region, and one for the strong keyspaces. Partitions without a majority have findings of their own.
 pub(super) fn of_last_spares(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut regions: BTreeMap<RegionId, (usize, BTreeSet<NodeId>)> = BTreeMap::new();
-    for ((region, _), group) in cluster.census.groups() {
+    for ((region, _), group) in cluster.visible_groups() {
         if group.leader.is_some() && group.view.spare() == 0 && group.view.has_lost_last_spare() {
             let (count, failed) = regions.entry(*region).or_default();
             *count += 1;

@@ -22,7 +22,10 @@ pub(super) fn of_region(cluster: &Cluster<'_>, region: &Region) -> Vec<Finding> 
     let topology = cluster.topology;
 
     let mut groups: BTreeMap<_, Group> = BTreeMap::new();
-    for (from, partition, stall) in cluster.survey.reports(region).flat_map(|it| &it.stalls) {
+    let stalls = cluster.survey.reports(region).flat_map(|it| &it.stalls);
+    for (from, partition, stall) in
+        stalls.filter(|(_, it, _)| cluster.visible.has_keyspace(it.keyspace))
+    {
         let Some(from) = topology.region_name(*from) else {
             continue;
         };

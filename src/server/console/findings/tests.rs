@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use sterna_core::node::{CatchUpStage, CatchUpView, Contention, Harm, MissingState, RestartCause};
 use sterna_core::replicate::{Stall, StallCause};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
-use sterna_placement::{AccessToken, Permission, Placement, Revision};
+use sterna_placement::{AccessToken, ChangeEntry, Permission, Placement, Revision};
 use sterna_wire::Blob;
 
 use crate::api::Caller;
 use crate::metrics::{Backlog, ExpiringToken};
 use crate::node::{NoAnswer, PeerAnswer};
 
+use super::super::Visible;
 use super::super::contention::RecentContention;
-use super::super::healing::{node_health, region_warnings};
+use super::super::healing::{node_health, region_warnings, spares};
 use super::super::links::links;
 use super::super::recorder::Sample;
 use super::super::report::{FlowReport, RegionReport, Report};
@@ -66,7 +67,7 @@ fn with_keyspaces<T>(
     let revision = Revision::first("local.toml", &text)
         .unwrap()
         .with_version(cluster_version);
-    let topology = revision.topology().unwrap();
+    let topology = std::sync::Arc::new(revision.topology().unwrap());
     let healthy = || {
         let mut report = Report::default();
         (report.state.version, report.state.known_version) = ("1.0".to_owned(), CLUSTER_VERSION);
@@ -99,7 +100,7 @@ fn with_keyspaces<T>(
         revision,
         me: NodeId::of("us-east-1"),
         survey: &survey,
-        caller: &Caller::Anybody,
+        visible: &Visible::new(&topology, &Caller::Anybody),
     };
     look(&cluster)
 }
@@ -644,7 +645,7 @@ fn a_rare_race_for_a_lock_names_its_key_to_those_who_may_read_it() {
             let found = findings(
                 &Cluster {
                     revision,
-                    caller,
+                    visible: &Visible::new(&cluster.visible.topology, caller),
                     census: cluster.census.clone(),
                     ..*cluster
                 },
@@ -736,4 +737,140 @@ fn each_twin_is_named_once() {
     let finding =
         |it| format!("Warning node_twin: A replaced machine has started, according to {it}.");
     assert_eq!(found, witnesses.map(finding));
+}
+
+#[test]
+fn a_token_for_one_keyspace_learns_nothing_of_the_others() {
+    let hidden = "[[keyspace]]\nname = \"payroll\"\nmerge = \"lww\"\n";
+    let keyspace = KeyspaceId::of("payroll");
+    let partition = PartitionId { keyspace, index: 0 };
+    let trouble = |answers: &mut Answers| {
+        set_backlog(answers, [900, 800, 700, 600, 500, 400, 300]);
+        kill(answers, &["ap-northeast-3"]);
+
+        for report in reports(answers, "us") {
+            for (id, _) in report
+                .regions
+                .iter_mut()
+                .flat_map(|it| it.keyspaces.iter_mut().flatten())
+            {
+                *id = keyspace;
+            }
+            let stall = Stall {
+                cause: StallCause::Link,
+                seconds: 40,
+            };
+            report
+                .stalls
+                .push((RegionId::of("eu-west"), partition, stall));
+            report.catching_up.push((partition, CatchUpView::default()));
+            report.fill_percent.push((keyspace, 100));
+            report.large_partitions.push((keyspace, 1 << 50));
+            report.short_streams.push((keyspace, "salaries".to_owned()));
+            report
+                .warnings
+                .insert("missing data".to_owned(), "payroll is lost".to_owned());
+            for name in ["payroll-app", "shop"] {
+                report.expiring_tokens.push(ExpiringToken {
+                    expires_ms: 1,
+                    name: name.to_owned(),
+                });
+            }
+        }
+    };
+    let shown_to = |caller: &Caller| {
+        with_keyspaces(hidden, CLUSTER_VERSION, trouble, |whole| {
+            let visible = Visible::new(&whole.visible.topology, caller);
+            let cluster = Cluster {
+                revision: std::sync::Arc::clone(&whole.revision),
+                census: whole.census.clone(),
+                topology: &visible.topology,
+                visible: &visible,
+                ..*whole
+            };
+
+            let links = links(cluster.topology, cluster.survey);
+            let nodes =
+                Vec::from_iter(cluster.topology.nodes().map(|it| node_health(&cluster, it)));
+            serde_json::json!([findings(&cluster, &links), links, spares(&cluster), nodes])
+        })
+    };
+    let token = AccessToken {
+        keyspace: Some("default".to_owned()),
+        ..AccessToken::default()
+    };
+
+    let all = shown_to(&Caller::Anybody);
+    let own = shown_to(&Caller::Token("shop".to_owned(), Box::new(token)));
+    for part in 0..4 {
+        assert!(all[part].to_string().contains("payroll"), "{}", all[part]);
+        assert!(!own[part].to_string().contains("payroll"), "{}", own[part]);
+    }
+
+    let findings = own[0].to_string();
+    assert!(
+        findings.contains("`shop`") && findings.contains("data_unavailable"),
+        "{findings}"
+    );
+    assert!(!findings.contains("?/0"), "{findings}");
+    assert!(
+        own[2]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["keyspace"] == "default")
+    );
+    assert_eq!(own[3][0]["may_stop"], all[3][0]["may_stop"]);
+}
+
+#[test]
+fn a_silent_region_lacks_only_the_revocations_since_it_was_last_heard() {
+    const NOW_MS: u64 = 1_000_000;
+    let is_reported = |age_ms: u64| {
+        let text = include_str!("../../../../regions/local.toml");
+        let entry = || ChangeEntry {
+            at_ms: NOW_MS - age_ms,
+            ..ChangeEntry::default()
+        };
+        let first = Revision::first("local.toml", text).unwrap();
+        let created = first
+            .change_token("shop", Some(AccessToken::default()), entry())
+            .unwrap();
+        let revoked = created.change_token("shop", None, entry()).unwrap();
+
+        let mut survey = Survey::default();
+        survey.at_ms = NOW_MS;
+        let mut report = Report::default();
+        report.regions.push(RegionReport {
+            region: RegionId::of("eu-west"),
+            is_heard: false,
+            lag_ms: Some(60_000),
+            backlog: 0,
+            keyspaces: None,
+        });
+        survey.on_answer(
+            NodeId::of("us-east-1"),
+            Ok(PeerAnswer {
+                value: report,
+                via: None,
+            }),
+        );
+
+        with_cluster(
+            CLUSTER_VERSION,
+            |_| {},
+            |healthy| {
+                let cluster = Cluster {
+                    revision: std::sync::Arc::new(revoked),
+                    census: healthy.census.clone(),
+                    survey: &survey,
+                    ..*healthy
+                };
+                let region = cluster.topology.region(RegionId::of("eu-west")).unwrap();
+                super::access::of_region(&cluster, region).is_some()
+            },
+        )
+    };
+
+    assert_eq!([0, 64_999, 65_000].map(is_reported), [true, true, false]);
 }

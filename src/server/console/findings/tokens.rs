@@ -21,6 +21,8 @@ pub(super) fn of_expiring_tokens(cluster: &Cluster<'_>) -> Vec<Finding> {
         }
     }
 
+    users.retain(|token, _| cluster.visible.has_token(&token.name));
+
     let findings = users.into_iter();
     findings
         .map(|(token, nodes)| of_token(cluster, token, &nodes))

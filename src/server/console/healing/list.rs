@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::api::{Caller, NodeHandle};
 use crate::console::cluster::Cluster;
-use crate::console::{Console, survey};
+use crate::console::{Console, Visible, survey};
 
 use super::wording::{outlook, region_warnings, why_not_stop};
 
@@ -93,9 +93,12 @@ pub(crate) enum Refusal {
     Unreplicated(usize),
 }
 
-pub(crate) async fn node_list<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> NodeList {
+pub(crate) async fn node_list<N: NodeHandle>(
+    console: &Console<N>,
+    visible: &Visible<'_>,
+) -> NodeList {
     let survey = survey::fresh(console).await;
-    let cluster = Cluster::new(console, &survey, caller);
+    let cluster = Cluster::new(console, &survey, visible);
     let nodes = cluster.topology.nodes();
 
     NodeList {
@@ -135,7 +138,8 @@ async fn fresh_refusal<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> 
 
     let began = Instant::now();
     let survey = survey::fresh(console).await;
-    let cluster = Cluster::new(console, &survey, caller);
+    let visible = Visible::new(&console.api.topology, caller);
+    let cluster = Cluster::new(console, &survey, &visible);
     let found = refusal(&cluster, cluster.me);
     *last = Some((began, found));
     found
@@ -200,7 +204,7 @@ pub(in crate::console) fn spares(cluster: &Cluster<'_>) -> Vec<Spares> {
     let known = BTreeSet::from_iter(answering.map(|it| it.id).chain([RegionId::ALL]));
 
     let mut all: BTreeMap<(RegionId, KeyspaceId), Spares> = BTreeMap::new();
-    for (&(region, partition), group) in cluster.census.groups() {
+    for (&(region, partition), group) in cluster.visible_groups() {
         if !known.contains(&region) {
             continue;
         }

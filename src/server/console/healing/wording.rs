@@ -73,6 +73,13 @@ fn describe(
         Obstacle::Joining => {
             "It is being added and has no replicas yet, so the change waits for it.".to_owned()
         }
+        Obstacle::NoMajority((_, partition))
+            if !cluster.visible.has_keyspace(partition.keyspace) =>
+        {
+            format!(
+                "{stays}, because a partition of another keyspace has no majority: start the nodes that are down."
+            )
+        }
         Obstacle::NoMajority((_, partition)) => format!(
             "{stays}, because {} has no majority: start the nodes that are down.",
             cluster.topology.partition_name(partition)
@@ -127,8 +134,13 @@ pub(super) fn why_not_stop(
     let groups = cluster.census.groups_that_need(node.id);
     let groups = Vec::from_iter(groups.filter(|(_, it)| it.is_unreplicated() == is_unreplicated));
 
-    let keyspaces = groups.iter().map(|((_, it), _)| it.keyspace);
-    let keyspaces = BTreeSet::from_iter(keyspaces.map(|it| cluster.topology.keyspace_name(it)));
+    let keyspaces = BTreeSet::from_iter(groups.iter().map(|((_, partition), _)| {
+        if cluster.visible.has_keyspace(partition.keyspace) {
+            cluster.topology.keyspace_name(partition.keyspace)
+        } else {
+            "other keyspaces"
+        }
+    }));
     let keyspaces = Vec::from_iter(keyspaces).join(", ");
     let partitions = match groups.len() {
         1 => format!("a partition of {keyspaces}"),

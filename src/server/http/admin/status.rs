@@ -18,6 +18,7 @@ use sterna_wire::status::FullStatus;
 use sterna_wire::{StageTotals, Utc};
 
 use crate::api::{Api, NodeDigests, NodeHandle, identified, millis, region_name};
+use crate::console::Visible;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::path::decode_name;
 use crate::http::response::{json, with_type};
@@ -72,7 +73,8 @@ pub(super) fn unavailable(text: String) -> Response {
     response
 }
 
-pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
+pub(crate) fn status<N: NodeHandle>(api: &Api<N>, visible: &Visible<'_>) -> Response {
+    let api = &visible.api(api);
     let topology = &*api.topology;
     let view = api.node.view();
     let stats = api.node.stats();
@@ -106,7 +108,8 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
         warnings: api
             .node
             .warnings()
-            .into_values()
+            .into_iter()
+            .map(|(topic, text)| visible.warning(topic, &text))
             .chain(
                 stats
                     .peers
@@ -139,11 +142,18 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>) -> Response {
     };
     let reasons = api.node.not_ready();
     let founders = api.node.founders();
+
+    let mut options = keyspace_options(&revision.text);
+    if visible.hides_keyspaces {
+        options.retain(|name, _| topology.keyspace_named(name).is_some());
+    }
+
     json(&FullStatus {
+        hides_keyspaces: visible.hides_keyspaces,
         identified: identified(&api.node, answer),
         unavailable_strong: Some(view.strong_unavailable as u64),
         epoch: Some(revision.epoch),
-        keyspace_options: with_kept_defaults(keyspace_options(&revision.text), topology),
+        keyspace_options: with_kept_defaults(options, topology),
         first_ids: sterna_placement::first_ids(topology),
         founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
         is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
@@ -301,7 +311,11 @@ pub(crate) fn regions<N: NodeHandle>(api: &Api<N>) -> Response {
 }
 
 /// How much of an unreachable region's changes has arrived here, for each partition that this node leads.
-pub(crate) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Response, Problem> {
+pub(crate) fn region<N: NodeHandle>(
+    api: &Api<N>,
+    visible: &Visible<'_>,
+    segment: &str,
+) -> Result<Response, Problem> {
     let name = decode_name(segment)?;
     let id = RegionId::of(&name);
     if api.topology.region(id).is_none() {
@@ -313,7 +327,9 @@ pub(crate) fn region<N: NodeHandle>(api: &Api<N>, segment: &str) -> Result<Respo
     let all = state.into_iter().flat_map(|state| &state.complete_until);
     let name_of = |id| api.topology.keyspace(id).map_or("unknown", |it| &it.name);
     let partitions = all
-        .filter(|(partition, _)| partition.keyspace != METADATA)
+        .filter(|(partition, _)| {
+            partition.keyspace != METADATA && visible.has_keyspace(partition.keyspace)
+        })
         .map(|(partition, until)| RegionPartition {
             keyspace: name_of(partition.keyspace).to_owned(),
             partition: partition.number(),
