@@ -351,6 +351,20 @@ pub struct TopologyState<History> {
     pub cluster_version: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<GrowthState>,
+    /// Only in the answer to a change.
+    #[serde(flatten)]
+    pub unconfirmed: Option<Unconfirmed>,
+}
+
+/// Who has not confirmed a stored change, and so may go on without it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Unconfirmed {
+    #[serde(rename = "unconfirmed")]
+    pub nodes: Vec<String>,
+    /// The same nodes, by their regions.
+    #[serde(rename = "unconfirmed_regions")]
+    pub regions: BTreeMap<String, Vec<String>>,
 }
 
 /// A keyspace that is getting more partitions.

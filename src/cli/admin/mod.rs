@@ -8,5 +8,6 @@ pub(super) mod scrub;
 mod sides;
 pub(super) mod status;
 pub(super) mod token;
+pub(super) mod unconfirmed;
 pub(super) mod upgrade;
 pub(super) mod verify;

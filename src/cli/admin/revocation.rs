@@ -17,6 +17,9 @@ use sterna_core::Wall;
 use sterna_net::{Subject, read_certificate};
 use sterna_placement::{Revocation, RevocationId};
 use sterna_wire::Utc;
+use sterna_wire::json::Unconfirmed;
+
+use super::unconfirmed::check_confirmed;
 
 const PATH: &str = "/v1/revocations";
 
@@ -82,12 +85,6 @@ struct Listed {
     revocations: BTreeMap<RevocationId, Revocation>,
 }
 
-/// The response to a change.
-#[derive(Deserialize)]
-struct Changed {
-    unconfirmed: Vec<String>,
-}
-
 impl RevocationCommand {
     pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         match self {
@@ -96,7 +93,7 @@ impl RevocationCommand {
                 let target = which.target(&client).await?;
 
                 let body = json!({"id": target.id, "holder": target.holder, "force": force});
-                let reply: JsonReply<Changed> = client.post_json(PATH, &body).await?;
+                let reply: JsonReply<Unconfirmed> = client.post_json(PATH, &body).await?;
                 writeln!(out, "revoked {} ({})", target.id, target.holder)?;
 
                 if matches!(target.id, RevocationId::Name(_)) {
@@ -105,7 +102,7 @@ impl RevocationCommand {
                         "note: the cluster does not know which names have certificates, so check the spelling and the case"
                     )?;
                 }
-                report(reply.body, &target, "accept", notes)
+                report(reply.body, &target, "accept")
             }
             Self::Revoked { node } => list(&node.client()?, out).await,
             Self::Unrevoke { which, node } => {
@@ -113,9 +110,9 @@ impl RevocationCommand {
                 let target = which.target(&client).await?;
 
                 let path = format!("{PATH}/{}", segment(target.id.to_string().as_bytes()));
-                let reply: JsonReply<Changed> = client.delete_json(&path).await?;
+                let reply: JsonReply<Unconfirmed> = client.delete_json(&path).await?;
                 writeln!(out, "took back the revocation {}", target.id)?;
-                report(reply.body, &target, "refuse", notes)
+                report(reply.body, &target, "refuse")
             }
         }
     }
@@ -170,22 +167,20 @@ async fn read_target(file: &Path, client: &Client) -> Result<Target> {
     })
 }
 
-/// Names the nodes that may still `verb` the certificate.
-fn report(changed: Changed, target: &Target, verb: &str, notes: &mut dyn Write) -> Result<Exit> {
+/// Fails if nodes may still `verb` the certificate.
+fn report(mut unconfirmed: Unconfirmed, target: &Target, verb: &str) -> Result<Exit> {
     // A node need not know about its own certificate, and cannot answer while that is revoked.
-    let mut nodes = changed.unconfirmed;
-    nodes.retain(|name| Some(name) != target.node.as_ref());
-    if nodes.is_empty() {
-        return Ok(Exit::Success);
+    for nodes in unconfirmed
+        .regions
+        .values_mut()
+        .chain([&mut unconfirmed.nodes])
+    {
+        nodes.retain(|name| Some(name) != target.node.as_ref());
     }
+    unconfirmed.regions.retain(|_, nodes| !nodes.is_empty());
 
-    writeln!(
-        notes,
-        "warning: the change is stored, but these nodes have not confirmed it, and may {verb} the certificate until they have caught \
-         up: {}",
-        nodes.join(", ")
-    )?;
-    Ok(Exit::Negative)
+    check_confirmed(&unconfirmed, &format!("{verb} the certificate"))?;
+    Ok(Exit::Success)
 }
 
 async fn list(client: &Client, out: &mut dyn Write) -> Result<Exit> {

@@ -224,7 +224,7 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 17] = [
+        const KINDS: [&str; 18] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
@@ -242,6 +242,7 @@ impl Overview {
             "items_taken_twice",
             "stream_short",
             "token_expiring",
+            "access_outdated",
         ];
         // A node that has one of these problems itself has a warning of its own.
         let concerns_others = |finding: &Finding| {
@@ -292,7 +293,10 @@ fn strong_warning(status: &Status, unavailable: Option<u64>) -> Option<&'static 
 
 fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
     if !keyspace.strong {
-        return format!("{} a region", keyspace.replication);
+        let in_all = replicas_wanted(keyspace, &status.nodes);
+        let is_uneven = in_all < keyspace.replication * keyspace.regions.len();
+        let least = if is_uneven { "1-" } else { "" };
+        return format!("{least}{} a region", keyspace.replication);
     }
     format!("{} in all", replicas_wanted(keyspace, &status.nodes))
 }

@@ -18,8 +18,10 @@ use sterna_command::{CommandError, Exit, Result, clock};
 use sterna_core::Wall;
 use sterna_placement::{AccessToken, Permission, Topology, units};
 use sterna_server::console::LastUses;
-use sterna_wire::json::Tokens;
+use sterna_wire::json::{Tokens, Unconfirmed};
 use sterna_wire::{Utc, hash_token};
+
+use super::unconfirmed::check_confirmed;
 
 /// Random bytes in a token.
 const SECRET_BYTES: usize = 32;
@@ -27,7 +29,7 @@ const SECRET_BYTES: usize = 32;
 /// Create, list and revoke access tokens.
 ///
 /// Clients send a token with each request. It takes effect in all regions within seconds, and so does its end. A region
-/// that is cut off keeps what it knew.
+/// that is cut off keeps what it knew: `revoke` then names it, and exits with 1.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna token create --name shop --read --write-data --keyspace cart --expires 90d
@@ -119,6 +121,7 @@ impl NewTokenArgs {
             permissions: allowed.map(|(_, permission)| permission).collect(),
             keyspace: self.keyspace.first().cloned(),
             other_keyspaces: self.keyspace.iter().skip(1).cloned().collect(),
+            dropped_keyspaces: BTreeMap::new(),
             default_keyspace: self.default_keyspace.clone(),
             prefix: self.prefix.clone(),
             expires_ms: expires,
@@ -160,7 +163,8 @@ impl TokenArgs {
             }
             TokenAction::Revoke { name } => {
                 let path = format!("/v1/tokens/{}", segment(name.as_bytes()));
-                client.delete_path(&path).await?;
+                let reply: JsonReply<Option<Unconfirmed>> = client.delete_json(&path).await?;
+                check_confirmed(&reply.body.unwrap_or_default(), "accept the token")?;
             }
         }
         Ok(Exit::Success)
@@ -175,9 +179,14 @@ async fn list(client: &Client, uses: Option<&LastUses>, out: &mut dyn Write) -> 
     let rows = tokens.into_iter().map(|(name, token)| {
         let permissions = token.permissions.iter();
         let words = permissions.map(|one| json!(one).as_str().unwrap_or_default().to_owned());
-        let keyspaces = Vec::from_iter(token.keyspaces()).join(",");
+        let keyspaces = token.keyspaces().map(|name| {
+            let exists = token.allows(name) && topology.keyspace_named(name).is_some();
+            format!("{name}{}", if exists { "" } else { " (dropped)" })
+        });
+        let keyspaces = Vec::from_iter(keyspaces).join(",");
         let default = token
             .redis_keyspace(&topology)
+            .filter(|name| token.allows(name))
             .and_then(|name| topology.redis_keyspace(name));
         let last_used = uses.map(|it| or_dash(it.last_used_at_ms.get(&name).copied().map(time)));
 

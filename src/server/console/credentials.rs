@@ -1,4 +1,4 @@
-//! Asks all nodes about credentials: when they have last seen each access token, which certificates they use, and which they refuse.
+//! Asks all nodes about credentials: when they have last seen each access token, and which certificates they use.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::survey::ANSWER_TIMEOUT;
 /// The answer to [`Question::Credentials`]. It is no part of a node's report, because a cluster may have thousands of tokens.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CredentialsReport {
-    /// The epoch of the node's tokens and revocations.
+    /// The epoch of the node's tokens and revocations. Only earlier releases read it.
     epoch: u64,
     /// The hash of the public key in the node's certificate.
     key_hash: Option<String>,
@@ -77,13 +77,6 @@ pub(crate) async fn node_covered_by<'a, N: NodeHandle>(
 
     let mut reports = reports(console).await.into_iter();
     reports.find_map(|(node, report)| (report?.key_hash? == *revoked).then_some(node))
-}
-
-/// The names of the nodes that do not confirm that they use this epoch, or a later one.
-pub(crate) async fn nodes_before<N: NodeHandle>(console: &Console<N>, epoch: u64) -> Vec<&str> {
-    let reports = reports(console).await.into_iter();
-    let behind = reports.filter(|(_, report)| report.as_ref().is_none_or(|it| it.epoch < epoch));
-    behind.map(|(node, _)| node).collect()
 }
 
 /// The name of each node, and its report if it answers.

@@ -154,7 +154,6 @@ describe("a development cluster below the path of a proxy", () => {
     await press("New keyspace");
     await field("Name").fill("patients");
     await field("us-east").uncheck();
-    await field("Confined").check();
     await confirm("Create");
     await sees("confined", row("Summary", "patients"));
     await sees(hidden);
@@ -216,6 +215,31 @@ describe("a development cluster below the path of a proxy", () => {
     assert.equal(await row("Changes", /complete|command/).count(), 0);
     await row("Slow commands", /moon-1.*cache.*SET page <b>slow<\/b>/).waitFor();
     await isAccessible("activity");
+  });
+
+  scenario("a revocation and a confinement during a cut name the region that lacks them", async () => {
+    await cluster.run("token", "create", "--name", "leaked", "--read");
+    await cluster.run("keyspace", "create", "people", "--regions", "us-east", "--confined=false");
+    await cluster.run("link", "cut", "moon");
+
+    await show(page, "Tokens");
+    await press("Revoke leaked");
+    await press("Revoke");
+    await sees("Region moon: moon-1");
+    await isAccessible("unconfirmed");
+    await confirm("Close");
+
+    await show(page, "Keyspaces");
+    await press("Change people");
+    await field("Confined").check();
+    await field("I understand").check();
+    await press("Save");
+    await sees("Region moon: moon-1");
+    await confirm("Close");
+
+    await show(page, "Overview");
+    await page.getByText("Region moon has not confirmed change").waitFor();
+    await cluster.run("link", "heal");
   });
 });
 

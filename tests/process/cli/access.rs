@@ -71,7 +71,10 @@ async fn timed_a_revoked_token_is_refused_in_all_regions() {
 
     // A region that is cut off keeps what it knew.
     cluster.link("cut us eu");
-    cluster.succeed("us-1", "token revoke shop");
+    assert_has(
+        &cluster.expect(1, "us-1", "token revoke shop"),
+        &["region eu (eu-1)"],
+    );
     let revoked = here.get(KEYSPACE, b"k").await.unwrap_err();
     assert!(revoked.is_code("unauthorized"), "{revoked}");
     assert!(there.get(KEYSPACE, b"k").await.is_ok());

@@ -32,7 +32,7 @@ async fn a_command_waits_for_distant_nodes_but_not_for_dead_ones() {
     }
 
     cluster.kill(&["ap-1"]);
-    cluster.succeed("us-1", "token revoke app");
+    cluster.expect(1, "us-1", "token revoke app");
     assert_same_epoch(&cluster, "token revoke");
     assert!(!cluster.log("us-1").contains("do not use this change yet"));
 }

@@ -128,7 +128,10 @@ async fn a_revoked_administrator_is_refused_in_all_regions_and_protocols() {
     // A region that is cut off is named. A change that waits there for the end of the cut is not made.
     cluster.link("cut us eu");
     let printed = cluster.expect(1, "us-1", "cert revoke --name bo");
-    assert_has(&printed, &["revoked name:bo", "caught up: eu-1"]);
+    assert_has(
+        &printed,
+        &["revoked name:bo", "caught up: region eu (eu-1)"],
+    );
     bo.status().await.unwrap();
 
     let (unrevoked, ()) = tokio::join!(bo.delete_path("/v1/revocations/name:bo"), async {

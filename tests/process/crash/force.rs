@@ -27,7 +27,7 @@ async fn with_a_stale_region() -> ProcessCluster {
     .await;
 
     cluster.stop("ap-1").await;
-    cluster.succeed("us-1", "token revoke leaked");
+    cluster.expect(1, "us-1", "token revoke leaked");
     cluster.succeed("us-1", "keyspace create carts --replication 1");
     until("eu has the keyspace", async || {
         cluster.succeed("eu-1", "keyspace list").contains("carts")
@@ -117,7 +117,7 @@ async fn a_region_learns_of_one_that_the_lost_home_has_added() {
     );
     cluster.start("ap-1");
     cluster.ready("us-1", 1).await;
-    cluster.succeed("us-1", "token revoke leaked");
+    cluster.expect(1, "us-1", "token revoke leaked");
     until("ap has that change", async || {
         printed_by(&cluster.run("ap-1", "topology history")).contains("revoke")
     })

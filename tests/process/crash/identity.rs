@@ -200,7 +200,7 @@ async fn a_lone_region_keeps_what_the_cluster_cannot_take() {
 
     cluster.kill(&BOTH);
     cluster.wipe("eu-1");
-    cluster.start("eu-1");
+    cluster.start_empty("eu-1");
     cluster.retry("eu-1", "put ada milk --keyspace carts").await;
     cluster.start("us-1");
     for node in BOTH {
@@ -219,13 +219,12 @@ async fn a_lone_region_keeps_what_the_cluster_cannot_take() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founded_cluster_begins_again_only_with_all_its_nodes() {
+async fn a_cluster_with_a_hand_written_file_begins_again_only_with_all_its_nodes() {
     let mut cluster = ProcessCluster::launch(&topology("founded", &[("us", 1), ("eu", 1)])).await;
     cluster.succeed("us-1", "put city Boston --consistency all_regions");
-    let file = cluster.succeed("us-1", "topology get");
-    cluster.set_topology(&file);
-    let plan = cluster.succeed("us-1", "topology plan topology.toml");
-    assert_has(&plan, &["nothing to change"]);
+    let foundings =
+        |cluster: &ProcessCluster| cluster.log("us-1").matches("found a new cluster").count();
+    let at_first_start = foundings(&cluster);
 
     for is_all_lost in [false, true] {
         cluster.kill(&BOTH);
@@ -244,10 +243,7 @@ async fn a_founded_cluster_begins_again_only_with_all_its_nodes() {
         cluster.rejoin(&["eu-1"]).await;
         cluster.retry("us-1", "put k v").await;
         cluster.expect(i32::from(is_all_lost), "us-1", "get city");
-        assert_eq!(
-            cluster.log("us-1").contains("found a new cluster"),
-            is_all_lost
-        );
+        assert_eq!(foundings(&cluster) > at_first_start, is_all_lost);
     }
 }
 
@@ -258,7 +254,14 @@ async fn a_home_on_its_old_volume_undoes_no_change() {
     cluster.kill(&["us-1"]);
     fs::rename(cluster.path("data-us-1"), cluster.path("old")).unwrap();
     cluster.rejoin(&["us-1"]).await;
-    cluster.retry("us-1", "token revoke leaked").await;
+    // Exit code 1 says that the change is stored, too.
+    until("the token is revoked", async || {
+        matches!(
+            cluster.run("us-1", "token revoke leaked").status.code(),
+            Some(0 | 1)
+        )
+    })
+    .await;
 
     cluster.kill(&BOTH);
     cluster.wipe("us-1");
@@ -284,7 +287,7 @@ async fn a_cluster_that_begins_with_one_region_notes_no_reads_and_gets_the_prese
     let shop = "[[keyspace]]\nname = \"shop\"\nmerge = \"redis\"\nreplication = 1\n";
     let text = with_redis(&topology("early", &[("us", 1), ("eu", 1)])) + shop;
     let mut cluster = ProcessCluster::new(&text);
-    cluster.start_all(&["us-1"]).await;
+    cluster.begin_alone(&["us-1"]).await;
 
     // A noted keyspace would keep the node out of a cluster that has dropped it.
     for (command, is_noted) in [("GET k", false), ("SET k v", true)] {
@@ -294,7 +297,7 @@ async fn a_cluster_that_begins_with_one_region_notes_no_reads_and_gets_the_prese
     }
 
     cluster.rejoin(&["eu-1"]).await;
-    assert_has(&cluster.succeed("us-1", "upgrade finish"), &["from now on"]);
+    assert_has(&cluster.succeed("us-1", "upgrade finish"), &["already"]);
     let created = printed_by(&cluster.run("us-1", "token create --name shop --read"));
     assert_has(&created, &["get keyspace `shop`"]);
 }

@@ -3,6 +3,7 @@
 import { RequestError, request } from "./api.js";
 import { h } from "./dom.js";
 import { caution, checkbox, checkboxes, input, openForm, select } from "./form.js";
+import { showUnconfirmed } from "./unconfirmed.js";
 
 /** @import { Cluster, Figure, Settings } from "./types.js" */
 
@@ -31,6 +32,8 @@ export function editKeyspace(cluster, old) {
     priority: old?.priority ?? "normal",
     partitions: "",
   };
+  // A keyspace that gets only some of the regions for the first time is confined, unless the user says otherwise.
+  const isNarrowed = (/** @type {unknown[]} */ chosen) => !old?.confined && regions.length === all.length && chosen.length < all.length;
   const changes = (/** @type {FormData} */ data) => {
     /** @type {Record<string, unknown>} */
     const options = old ? {} : { name: data.get("name"), merge: data.get("merge"), strong: data.has("strong") || undefined };
@@ -39,7 +42,10 @@ export function editKeyspace(cluster, old) {
       if (text !== before) options[name] = /^\d+$/.test(text) ? BigInt(text) : text || null;
     }
     const chosen = data.getAll("regions").sort((a, b) => Number(b === data.get("leader")) - Number(a === data.get("leader")));
-    if (data.has("confined") !== !!old?.confined) options.confined = data.has("confined") || null;
+    const isConfined = isNarrowed(chosen) ? !data.has("unconfined") : data.has("confined");
+    // `regions` would confine it by default.
+    const namesRegions = isNarrowed(chosen) || (!old && chosen.join() !== regions.join());
+    if (isConfined !== !!old?.confined || namesRegions) options.confined = isConfined;
     // A confined keyspace must name its regions, even if it has all.
     if (chosen.join() !== regions.join() || options.confined) options.regions = chosen;
     return options;
@@ -58,7 +64,8 @@ export function editKeyspace(cluster, old) {
       !old && select("Kind", "merge", POLICIES),
       !old && merge !== "siblings" && checkbox("Strong: the regions agree on each write", { name: "strong" }),
       checkboxes("Regions", "regions", all, regions),
-      (all.length > 1 || !!old?.confined) && checkbox("Confined: its data never reaches other regions", { name: "confined", checked: !!old?.confined }),
+      isNarrowed(chosen) && checkbox("Not confined: its data may reach the nodes of other regions", { name: "unconfined" }),
+      !isNarrowed(chosen) && (all.length > 1 || !!old?.confined) && checkbox("Confined: its data never reaches other regions", { name: "confined", checked: !!old?.confined }),
       isStrong && select("Led from", "leader", Object.fromEntries(chosen.map((name) => [name, name]))),
       !old && input("Partitions", "partitions", "", { type: "number", min: 1, placeholder: "Default" }),
       input("Replicas in a region", "replication", shown.replication, { type: "number", min: 1, placeholder: "Default" }),
@@ -71,7 +78,7 @@ export function editKeyspace(cluster, old) {
       !!(changed.max_bytes || changed.eviction) && caution(`If the keyspace is above this limit, ${mayEvict ? "keys are deleted" : "writes are refused"} at once, in all regions.`),
       !!changed.ttl_s && caution("Keys that are written without a time to live will be deleted after this time."),
       changed.confined === true && caution("Nodes of other regions will refuse all requests for its data at once."),
-      changed.confined === null && caution("Its names and values may then reach the nodes of all regions."),
+      changed.confined === false && caution("Its names and values may then reach the nodes of all regions."),
       !!old?.confined && joining.length > 0 && caution(`The confined data will be copied to ${joining.join(", ")}.`),
       old && leaving.length > 0 && caution(`The keyspace will no longer be stored in ${leaving.join(", ")}.${isStrong ? "" : " Writes there are refused at once."}`),
     ];
@@ -80,7 +87,8 @@ export function editKeyspace(cluster, old) {
     const options = changes(data);
     const now = old && options.regions ? /** @type {{keyspaces: Settings[]}} */ (await request("/v1/keyspaces")).keyspaces.find(({ name }) => name === old.name) : old;
     if (now?.regions.join() !== old?.regions.join()) throw new RequestError(409, "Its regions have changed meanwhile. Cancel, and look at them again.");
-    return request(old ? `/v1/keyspaces/${old.name}` : "/v1/keyspaces", options);
+    const answer = await request(old ? `/v1/keyspaces/${old.name}` : "/v1/keyspaces", options);
+    if (old && !old.confined && options.confined) showUnconfirmed(answer, "show or pass on the keyspace's data outside its regions");
   };
   openForm({ title: old ? `Change keyspace ${old.name}` : "New keyspace", verb: old ? "Save" : "Create", body, submit });
 }
@@ -89,7 +97,7 @@ export function editKeyspace(cluster, old) {
 export function dropKeyspace({ name, tokens, default: isDefault }) {
   const body = () => [
     h("p", null, "Clients in all regions lose its keys at once. The data is deleted after an hour.", isDefault && " This is the default keyspace of Redis clients."),
-    tokens.length > 0 && h("p", null, `These tokens lead to it, and to any later keyspace of that name: ${tokens.join(", ")}.`),
+    tokens.length > 0 && h("p", null, `These tokens lead to it, and a later keyspace of that name needs new ones: ${tokens.join(", ")}.`),
     input("Type its name to confirm", "name", "", { required: true, pattern: name, title: name }),
   ];
   openForm({ title: `Drop keyspace ${name}?`, verb: "Drop", isDestructive: true, body, submit: () => request(`/v1/keyspaces/${name}`, undefined, "DELETE") });

@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { caution, checkbox, checkboxes, input, openForm, select } from "./form.js";
 import { UNKNOWN, rate, relative, throughput } from "./format.js";
 import { watchSettings, watchTokens } from "./live.js";
+import { showUnconfirmed } from "./unconfirmed.js";
 import { badge, button, heading, pending, table } from "./widgets.js";
 
 /** @import { Context, Token } from "./types.js" */
@@ -23,7 +24,7 @@ export function tokens({ access, cluster }) {
   const rows = Object.entries(live.data?.tokens ?? {}).map(([name, token]) => [
     [name, isOwn(name) && h("small", null, "You are signed in with it")],
     token.permissions.join(", ") || "status only",
-    keyspacesOf(token).join(", ") || "All",
+    keyspacesOf(token).map((keyspace) => (Object.hasOwn(token.dropped_keyspaces ?? {}, keyspace) ? `${keyspace} (dropped)` : keyspace)).join(", ") || "All",
     token.prefix ? h("code", null, token.prefix) : UNKNOWN,
     token.expires_ms === null ? "Never" : token.expires_ms <= cluster.at_ms ? badge("warning", "Expired") : relative(Number(token.expires_ms), cluster.at_ms),
     rate(token.requests_per_second),
@@ -72,10 +73,11 @@ function edit(keyspaces, oldName, old) {
     const { secret, hash } = await newSecret(name);
     const chosen = data.getAll("keyspaces");
     const default_keyspace = chosen.join() === keyspacesOf(old).join() ? old?.default_keyspace : undefined;
-    await save({ hash, permissions: text("permissions").split(",").filter(Boolean), keyspace: chosen[0], other_keyspaces: chosen.slice(1), default_keyspace, prefix: text("prefix") || null });
+    const answer = await save({ hash, permissions: text("permissions").split(",").filter(Boolean), keyspace: chosen[0], other_keyspaces: chosen.slice(1), default_keyspace, prefix: text("prefix") || null });
     const field = h("textarea.data", { "aria-label": "Secret", readonly: true, rows: 3, onfocus: (/** @type {{target: HTMLTextAreaElement}} */ { target }) => target.select() }, secret);
     // The form must close first, so that the focus later returns to the page.
     setTimeout(openForm, 0, { title: `Token ${name}`, verb: "Done", body: () => [h("p", null, "Copy it now. The cluster keeps only its hash, and cannot show it again."), field] });
+    showUnconfirmed(answer, "accept the old secret");
   };
   openForm({ title: old ? `Change token ${oldName}` : "New token", verb: old ? "Save" : "Create", body, submit });
 }
@@ -94,5 +96,5 @@ async function newSecret(name) {
  */
 function revoke(name, isOwn) {
   const body = () => [h("p", null, "Its clients are refused within seconds. This cannot be undone."), isOwn && caution("You are signed in with this token, and will be signed out.")];
-  openForm({ title: `Revoke token ${name}?`, verb: "Revoke", isDestructive: true, body, submit: () => request(`/v1/tokens/${name}`, undefined, "DELETE") });
+  openForm({ title: `Revoke token ${name}?`, verb: "Revoke", isDestructive: true, body, submit: async () => showUnconfirmed(await request(`/v1/tokens/${name}`, undefined, "DELETE"), "accept the token") });
 }

@@ -117,7 +117,7 @@
  * @typedef {{at_ms: number, by: string, changes: string[]}} Change
  * @typedef {{keyspace: string, command: string, database?: number, table?: string, region: string, at_ms: number}} Deletion
  * @typedef {{deletions: Deletion[], elsewhere: string[], unavailable: string[]}} Deletions
- * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], default_keyspace?: string, prefix: string | null}} Rights
+ * @typedef {{hash: string, permissions: string[], keyspace: string | null, other_keyspaces?: string[], dropped_keyspaces?: Record<string, Figure>, default_keyspace?: string, prefix: string | null}} Rights
  * @typedef {Rights & {expires_ms: Figure, requests_per_second: Figure, bytes_per_second: Figure}} Token
  * @typedef {Pick<Keyspace, "name" | "merge" | "strong" | "confined" | "consistency" | "replication" | "max_bytes" | "eviction"> & {regions: string[], ttl_s: Figure, priority: string | null, default: boolean, tokens: string[]}} Settings
  *

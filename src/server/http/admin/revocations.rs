@@ -7,7 +7,7 @@ use serde_json::json;
 use sterna_placement::RevocationId;
 
 use crate::api::{Api, Caller, NodeHandle};
-use crate::console::{await_adoption, node_covered_by, nodes_before};
+use crate::console::{await_confirmation, node_covered_by};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
@@ -78,7 +78,5 @@ async fn change<N: NodeHandle>(
     let (node, by) = (&http.api.node, caller.name().unwrap_or("-").to_owned());
     let revision = node.change_metadata(change, by, false).await?;
 
-    await_adoption(node, revision.epoch).await;
-    let unconfirmed = nodes_before(&http.console, revision.epoch).await;
-    Ok(json(&json!({"unconfirmed": unconfirmed})))
+    Ok(json(&await_confirmation(node, revision.epoch).await))
 }

@@ -8,7 +8,7 @@ use sterna_placement::{AccessToken, Permission};
 use sterna_wire::json::Tokens;
 
 use crate::api::{Api, Caller, NodeHandle};
-use crate::console::await_adoption;
+use crate::console::{await_adoption, await_confirmation};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::decode_name;
@@ -73,6 +73,7 @@ pub(crate) async fn revoke<N: NodeHandle>(
     change(api, caller, MetadataChange::RevokeToken(name)).await
 }
 
+/// Answers 204, or 202 with the nodes that may still grant what the change has taken away.
 async fn change<N: NodeHandle>(
     api: &Api<N>,
     caller: &Caller,
@@ -80,6 +81,18 @@ async fn change<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("-").to_owned();
     let revision = api.node.change_metadata(change, by, false).await?;
-    await_adoption(&api.node, revision.epoch).await;
-    Ok(StatusCode::NO_CONTENT.into_response())
+
+    if revision
+        .last_restriction()
+        .is_none_or(|it| it.epoch < revision.epoch)
+    {
+        await_adoption(&api.node, revision.epoch).await;
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+
+    let unconfirmed = await_confirmation(&api.node, revision.epoch).await;
+    if unconfirmed.nodes.is_empty() {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    Ok((StatusCode::ACCEPTED, json(&unconfirmed)).into_response())
 }

@@ -1,18 +1,20 @@
 //! Shows and changes the topology of the running cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
 use axum::response::Response;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use sterna_core::RegionId;
 use sterna_core::node::METADATA;
 use sterna_placement::membership::Hold;
-use sterna_placement::{ChangeEntry, Revision, Topology};
+use sterna_placement::{ChangeEntry, DroppedKeyspace, Keyspace, Revision, Topology};
 use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
-use crate::console::{await_adoption, check_space_for_limits};
+use crate::console::{
+    await_adoption, await_confirmation, check_space_for_limits, check_space_for_upgrade,
+};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
@@ -40,11 +42,22 @@ struct Change {
     force: bool,
 }
 
+/// `GET /v1/topology`.
+#[derive(Serialize)]
+struct Shown<'a> {
+    #[serde(flatten)]
+    state: TopologyState<&'a [ChangeEntry]>,
+    undoable_drops: BTreeMap<String, Vec<DroppedKeyspace>>,
+}
+
 /// Refuses to show a topology, keyspaces or tokens that may not be those of the cluster.
 pub(crate) fn refuse_if_held(node: &impl NodeHandle) -> Result<(), Problem> {
     for reason in node.not_ready() {
         // A leaving node shows the progress of its own removal to the end.
-        if let NotReady::Held(Hold::Apart(_) | Hold::Joining | Hold::Unanswered(_)) = reason {
+        if let NotReady::Held(
+            Hold::Apart(_) | Hold::Joining | Hold::Unanswered(_) | Hold::AllEmpty,
+        ) = reason
+        {
             return Err(Problem::new(ErrorKind::Unavailable, reason.to_string()));
         }
     }
@@ -62,7 +75,11 @@ pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Respon
     if let Some(growth) = &mut state.growth {
         growth.percent = api.node.copied_percent().await;
     }
-    json(&state)
+
+    json(&Shown {
+        state,
+        undoable_drops: revision.undoable_drops(api.node.now().0 / 1_000),
+    })
 }
 
 /// Makes the change of a command, which applies to any epoch.
@@ -73,13 +90,23 @@ pub(super) async fn apply<N: NodeHandle>(
 ) -> Result<Response, Problem> {
     let by = caller.name().unwrap_or("somebody").to_owned();
     let revision = api.node.change_metadata(change, by, false).await?;
-    await_adoption(&api.node, revision.epoch).await;
-    Ok(answer(api, caller, &revision))
+    Ok(answer(api, caller, &revision).await)
 }
 
-/// The answer to a change.
-fn answer<N: NodeHandle>(api: &Api<N>, caller: &Caller, revision: &Revision) -> Response {
-    json(&state(api, caller, revision, None))
+/// The answer to a change, once the nodes that can be reached use it.
+async fn answer<N: NodeHandle>(api: &Api<N>, caller: &Caller, revision: &Revision) -> Response {
+    // A command that confines a keyspace fails if that is unconfirmed, also when it is repeated, and so changes nothing.
+    let topology = revision.topology();
+    let unconfirmed = if topology.is_ok_and(|it| it.keyspaces.iter().any(Keyspace::is_confined)) {
+        await_confirmation(&api.node, revision.epoch).await
+    } else {
+        await_adoption(&api.node, revision.epoch).await
+    };
+
+    json(&TopologyState {
+        unconfirmed: Some(unconfirmed),
+        ..state(api, caller, revision, None)
+    })
 }
 
 fn state<'a, N: NodeHandle>(
@@ -118,6 +145,7 @@ fn state<'a, N: NodeHandle>(
         settled: settled.map(ToString::to_string).collect(),
         history: &revision.history,
         cluster_version: revision.cluster_version,
+        unconfirmed: None,
         growth: revision.growth.as_ref().map(|it| GrowthState {
             keyspace: it.keyspace.clone(),
             partitions: it.partitions,
@@ -166,10 +194,16 @@ pub(crate) async fn change<N: NodeHandle>(
         let checked = check_space_for_limits(&http.console, &next).await;
         checked.map_err(TopologyChangeError::from)?;
     }
+    if let MetadataChange::Raise {
+        cluster_version, ..
+    } = what
+    {
+        let checked = check_space_for_upgrade(&http.console, cluster_version).await;
+        checked.map_err(TopologyChangeError::from)?;
+    }
 
     let revision = api.node.change_metadata(what, by, change.force).await?;
-    await_adoption(&api.node, revision.epoch).await;
-    Ok(answer(api, caller, &revision))
+    Ok(answer(api, caller, &revision).await)
 }
 
 impl From<TopologyChangeError> for Problem {

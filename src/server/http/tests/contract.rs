@@ -284,6 +284,7 @@ async fn every_route_is_reached() {
             (_, true) => &[200, 204, 404],
             // The other region is not there.
             _ if route.path == "/v1/wait" => &[503],
+            _ if route.path == "/v1/tokens/{token}" => &[202],
             _ if route.path.starts_with("/v1/tokens") => &[200, 204],
             _ => &[200],
         };
