@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use age::{pq, x25519};
 use clap::Args;
+use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
+use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
 use sterna_command::{CommandError, Result};
 
@@ -107,6 +109,11 @@ impl Recipients {
         let text = text.trim_start_matches("Public key:").trim_start();
 
         if let Ok(key) = text.parse::<x25519::Recipient>() {
+            if !can_share_secret(text) {
+                return Err(
+                    "is a key without a secret, such as one of zeros: give the public key that age-keygen has printed",
+                );
+            }
             self.push(key);
         } else if let Ok(key) = text.parse::<pq::Recipient>() {
             self.push(key);
@@ -215,6 +222,18 @@ impl Display for PublicKeys {
         let names = Vec::from_iter(self.0.iter().map(String::as_str));
         f.write_str(&names.join(", "))
     }
+}
+
+/// Whether a key exchange with an X25519 recipient gives a secret. With a point of low order, `age` would panic when it encrypts.
+fn can_share_secret(recipient: &str) -> bool {
+    let Ok((_, point)) = bech32::decode(recipient) else {
+        return false;
+    };
+
+    let public = UnparsedPublicKey::new(&X25519, point);
+    let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new());
+    let agreed = private.and_then(|private| agree_ephemeral(private, &public, |_| ()));
+    agreed.is_ok()
 }
 
 /// Passes each key in a file to `add`. A file without any is an error, because the backup would otherwise be plain.

@@ -295,6 +295,28 @@ async fn wrong_keys_are_refused_with_the_cause_and_are_not_printed() {
 }
 
 #[tokio::test]
+async fn a_recipient_of_low_order_is_refused() {
+    let setup = with_data().await;
+    let mut one = [0; 32];
+    one[0] = 1;
+
+    for point in [[0; 32], one] {
+        let prefix = bech32::Hrp::parse("age").unwrap();
+        let recipient = bech32::encode::<bech32::Bech32>(prefix, &point).unwrap();
+        setup.write("file", &recipient);
+
+        for option in [
+            &format!("--recipient {recipient}"),
+            "--recipients-file @file",
+        ] {
+            let output = setup.run(&format!("backup @backups {option}")).await;
+            assert_contains(&output, "is a key without a secret");
+        }
+    }
+    assert!(!setup.dir.path().join("backups").exists());
+}
+
+#[tokio::test]
 async fn post_quantum_keys_work_but_not_beside_others() {
     let setup = with_data().await;
     let key = pq::Identity::generate();
