@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use sterna_core::{FeedCursor, FeedPosition, KeyspaceId, VersionVector, codec};
+use sterna_core::{Dot, FeedCursor, FeedPosition, KeyspaceId, VersionVector, codec};
 
 /// Format version of a position: the keyspace, the next partition and each partition's position, in postcard and base64url.
 const VERSION: u8 = 1;
@@ -33,6 +33,33 @@ pub struct BulkDeletion {
     pub ended_ms: u64,
     /// How many keys a flush has deleted.
     pub keys: u64,
+}
+
+/// What a partition had just before a [`BulkDeletion`]. `T` is the form of its change records.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LastWrites<T> {
+    /// What the cluster knows about the deletion.
+    pub state: DeletionState,
+    /// A state with these changes of the partition, and then `items`, has all that the deletion found when it began.
+    pub needs: Vec<Dot>,
+    /// The changes of the last seconds, if they were asked for and are still kept.
+    pub items: Vec<T>,
+}
+
+/// How far a [`BulkDeletion`] is in a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeletionState {
+    /// The partition has no mark of it: the cluster version was below 12 then, or the keyspace has grown since.
+    Unknown,
+    /// It has not reached the partition in all regions yet.
+    Arriving,
+    /// It has more to delete.
+    Running,
+    /// It has deleted only what it found when it began.
+    Finished,
+    /// It has also deleted what clients wrote while it ran.
+    DeletedLaterWrites,
 }
 
 /// A command that deletes much at once.

@@ -14,11 +14,14 @@ use crate::{
     databases,
 };
 
+use super::feed::last_writes;
 use super::index::names_in;
 use super::names;
 use super::partition::PartitionData;
 use super::tables::{Image, ImageCursor, ImagePage, Tables, find_images};
 use super::walk::{Next, walk};
+
+pub use last_writes::{LastItem, LastValues, LastWrites, LastWritesQuery, MarkChoice};
 
 /// A page ends after this many records, of which each counts once more for each KiB.
 const PAGE_RECORDS: usize = 16_384;
@@ -44,6 +47,8 @@ pub enum Remnant {
     Conflict(RecordKey),
     /// The images in a record of a stream.
     Image(Image),
+    /// All values that flushes and deleted tables have kept for backups. Since cluster version 12.
+    LastWrites,
 }
 
 /// A request of an erasure.
@@ -62,6 +67,8 @@ pub enum ForgetRequest {
     },
     /// Applies [`Command::Forget`](crate::Command::Forget). Gets [`ForgetData::Done`].
     Forget(Vec<Remnant>),
+    /// Reads [`Remnant::LastWrites`] for a backup. Gets [`ForgetData::LastWrites`]. Since cluster version 12.
+    FindLastWrites(LastWritesQuery),
 }
 
 /// The answer to a [`ForgetRequest`].
@@ -73,6 +80,8 @@ pub enum ForgetData {
     Images(ImagePage),
     /// The command is applied.
     Done,
+    /// What the partition knows about the deletion, if anything.
+    LastWrites(Option<LastWrites>),
 }
 
 /// A page of the search for records.
@@ -105,6 +114,9 @@ pub(crate) fn answer(
         } => find_images(partition, table, partition_keys, from.as_ref(), store)
             .map(ForgetData::Images),
         ForgetRequest::Forget(_) => Ok(ForgetData::Done),
+        ForgetRequest::FindLastWrites(query) => {
+            last_writes::find(partition, query, store).map(ForgetData::LastWrites)
+        }
     }
 }
 
@@ -234,6 +246,7 @@ pub(super) fn forget(
         match remnant {
             Remnant::Conflict(key) => forget_conflict(data, key, store)?,
             Remnant::Image(image) => Tables::new(data).forget_image(image, store)?,
+            Remnant::LastWrites => last_writes::forget_values(data, store)?,
         }
     }
     Ok(())

@@ -301,6 +301,11 @@ pub(super) fn large_responses(partition: PartitionId) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"b"].concat()
 }
 
+/// The [marks](super::feed::last_writes) of flushes and deleted tables.
+pub(super) fn deletion_marks(partition: PartitionId) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"d"].concat()
+}
+
 /// The time of the last [`Command::NoteTime`](super::Command::NoteTime).
 pub(super) fn time(partition: PartitionId) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"w"].concat()

@@ -29,6 +29,8 @@ pub enum PurgeRequest {
     DropStaleEntries(Span),
     /// Takes some steps to truncate the change logs up to these changes, which all regions must have. Gets [`PurgeData::Survey`].
     TruncateLogs(VersionVector),
+    /// Deletes the values that flushes and deleted tables have kept for backups. Gets [`PurgeData::Survey`]. Since cluster version 12.
+    DropLastWrites,
 }
 
 /// The answer to a [`PurgeRequest`].
@@ -90,6 +92,7 @@ pub(crate) fn answer(
         }
         PurgeRequest::Survey
         | PurgeRequest::DropStaleEntries(_)
+        | PurgeRequest::DropLastWrites
         | PurgeRequest::TruncateLogs(_) => survey(partition, now, store).map(PurgeData::Survey),
     }
 }

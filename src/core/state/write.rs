@@ -8,14 +8,15 @@ use crate::model::store::{
     ColumnFamily, Store, StoreError, decode_value, decode_version, encode_value, encode_version,
     version_of,
 };
-use crate::{Dot, Element, Feature, PartitionId, Read, RecordKey, Timestamp, Wall};
+use crate::{Dot, Element, Feature, Origin, PartitionId, Read, RecordKey, Timestamp, Wall};
 
 use super::change::{Change, OpResult};
 use super::elements::Elements;
+use super::feed::last_writes::FlushPages;
 use super::heads::RecordWriter;
 use super::partition::PartitionData;
 use super::redis::RedisKeys;
-use super::tables::Tables;
+use super::tables::{Tables, drops_table};
 use super::{Denied, Rules, Write, WriteOp, Written, names};
 
 /// The stored response to a write with an idempotency key.
@@ -96,11 +97,19 @@ impl<'a> Writer<'a> {
         let Some(origin) = self.data.state().origin else {
             return Ok(Vec::new());
         };
-        let after = self.data.state().coverage.applied.get(origin);
-        let mut upto = after;
+        let flush_pages = FlushPages::begin(self.data, writes, Wall(clock.micros), store)?;
+
+        let mut upto = self.data.state().coverage.applied.get(origin);
         let mut changed = Vec::with_capacity(writes.len());
         let mut results = Vec::with_capacity(writes.len());
         for write in writes {
+            // A drop looks in the change log for the last writes to its table, which may be in this command.
+            if matches!(&write.op, WriteOp::Tables(effects) if drops_table(effects))
+                && Feature::FlushVectors.is_in(self.data.state().cluster_version)
+            {
+                self.log_changes(origin, upto, std::mem::take(&mut changed), store);
+            }
+
             let number = upto + 1;
             let dot = Dot { origin, number };
             let (result, keys) = self.apply_write(write, rules, clock, dot, store)?;
@@ -112,7 +121,23 @@ impl<'a> Writer<'a> {
             }
             results.push(result);
         }
-        if upto > after {
+        self.log_changes(origin, upto, changed, store);
+
+        if let Some(pages) = flush_pages {
+            pages.end(self.data, store);
+        }
+        Ok(results)
+    }
+
+    /// Adds the changes up to this number to the change log, unless it has them.
+    fn log_changes(
+        &mut self,
+        origin: Origin,
+        upto: u64,
+        changed: Vec<RecordKey>,
+        store: &mut impl Store,
+    ) {
+        if upto > self.data.state().coverage.applied.get(origin) {
             let last = Dot {
                 origin,
                 number: upto,
@@ -120,7 +145,6 @@ impl<'a> Writer<'a> {
             let timestamp = self.data.state().closed_timestamp;
             self.data.append_own_change(last, timestamp, changed, store);
         }
-        Ok(results)
     }
 
     /// Applies a write, unless its idempotency key is known. Returns the changed records.

@@ -79,6 +79,7 @@ impl Db<'_> {
     pub(crate) fn clear(&mut self, databases: Databases) -> Result<bool> {
         self.check_all_keys()?;
         self.cache.jobs.check_unlocked(|_| true)?;
+        self.check_flush_is_first()?;
         let database = (databases == Databases::Current).then_some(self.database);
         let flush = self.cache.flushes.resume(database);
 

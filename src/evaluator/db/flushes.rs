@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use sterna_core::deletion_log::{DeletionLog, Entry, Scope, flushes_key};
+use sterna_core::evaluation::{Awaited, Job};
 use sterna_core::state::KeyType;
 use sterna_core::{Feature, StoreError, Token};
 
 use super::Db;
 use crate::databases::client_key;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::object::LoadScope;
 use crate::types::value::{Kind as _, Text};
 
@@ -97,6 +98,20 @@ impl Flushes {
 }
 
 impl Db<'_> {
+    /// Defers a flush if an earlier statement of the round has written a key.
+    ///
+    /// A round has one update for each key, so the flush would take the place of that write. The state machine would never see the
+    /// value, and could not keep it for a backup.
+    pub(super) fn check_flush_is_first(&self) -> Result<()> {
+        if !Feature::FlushVectors.is_in(self.cluster_version) || !self.cache.has_earlier_writes() {
+            return Ok(());
+        }
+
+        // The flush could not begin during a removal of this round anyway. Without one, it is the first task of the next round.
+        let removal = Job::Removal(self.cache.number);
+        Err(Error::Deferred(Awaited::Job(removal)))
+    }
+
     /// Whether a flush finds a key. `is_stored` says whether the store has it, which may still show what an earlier page has deleted.
     pub(super) fn is_present(&mut self, stored: &Bytes, is_stored: bool) -> bool {
         if !self.cache.is_unapplied(stored) {

@@ -5,7 +5,9 @@
 //! and regions have answered. Change logs have no values, so a reader sees the present state, and not what was before.
 
 mod cursor;
+pub(super) mod last_writes;
 mod objects;
+pub(super) mod recent;
 mod tables;
 mod uncovered;
 mod values;
@@ -247,27 +249,13 @@ fn read_page(
 
     let is_resending = cursor.is_resending();
     let mut page = Page {
-        partition,
-        records: partition_span(partition, partitions),
         cursor,
         oversize,
         change_bytes_max: change_bytes_max.clamp(1, PAGE_BYTES_MAX),
         prefix: query.prefix,
         expiry,
-        time: KeyTime::at(now, &state),
-        gaps: Gaps::of(partition, &state),
-        store,
-        items: Vec::new(),
-        seen: BTreeSet::new(),
-        bytes: 0,
-        repeated: (0, 0),
-        clear: None,
-        objects: BTreeMap::new(),
-        without_hidden: BTreeSet::new(),
-        hides_type: BTreeMap::new(),
         has_collected: since.includes(&state.coverage.collected),
-        resumed: None,
-        tables: BTreeMap::new(),
+        ..Page::new(partition, partitions, &state, now, store)
     };
 
     // The scan gets at least half of the page, so that it ends however much changes.
@@ -295,15 +283,8 @@ fn read_page(
         Some(_) | None => scan,
     };
 
-    let mut items = page.items;
-    items.sort_by_key(|(key, visible)| {
-        (
-            matches!(key.element, Element::TableItem(_)),
-            *visible != VisibleValue::Nothing,
-        )
-    });
     let answer = FeedAnswer::Page(FeedPage {
-        items,
+        items: page.sorted_items(),
         is_current: has_all && scan.is_none(),
         next: FeedPosition {
             since: Some(since),
@@ -372,7 +353,52 @@ struct Page<'a, S> {
     tables: BTreeMap<String, TableVersion>,
 }
 
-impl<S: Read> Page<'_, S> {
+impl<'a, S: Read> Page<'a, S> {
+    /// An empty page for a reader of all keys, which may lack collected changes.
+    fn new(
+        partition: PartitionId,
+        partitions: u16,
+        state: &State,
+        now: Wall,
+        store: &'a S,
+    ) -> Self {
+        Self {
+            partition,
+            records: partition_span(partition, partitions),
+            cursor: FeedCursor::default(),
+            oversize: Oversize::Split,
+            change_bytes_max: PAGE_BYTES_MAX,
+            prefix: Bytes::new(),
+            expiry: FeedExpiry::Key,
+            time: KeyTime::at(now, state),
+            gaps: Gaps::of(partition, state),
+            store,
+            items: Vec::new(),
+            seen: BTreeSet::new(),
+            bytes: 0,
+            repeated: (0, 0),
+            clear: None,
+            objects: BTreeMap::new(),
+            without_hidden: BTreeSet::new(),
+            hides_type: BTreeMap::new(),
+            has_collected: false,
+            resumed: None,
+            tables: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the items, in the order of [`FeedPage::items`].
+    fn sorted_items(&mut self) -> Vec<(RecordKey, VisibleValue)> {
+        let mut items = std::mem::take(&mut self.items);
+        items.sort_by_key(|(key, visible)| {
+            (
+                matches!(key.element, Element::TableItem(_)),
+                *visible != VisibleValue::Nothing,
+            )
+        });
+        items
+    }
+
     fn has_objects(&self) -> bool {
         self.partition.kind() == KeyspaceKind::Redis
     }

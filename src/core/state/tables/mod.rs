@@ -8,6 +8,7 @@
 mod bounded_log;
 mod dependencies;
 mod fill;
+mod last_items;
 mod read;
 mod rebuild;
 mod redo;
@@ -40,6 +41,7 @@ pub use stream::{Image, ImageCursor, ImagePage, ShortStream};
 pub(super) use dependencies::ItemDependencies;
 pub use fill::may_have_lost_items;
 pub(super) use fill::{fill_revision, keys_after};
+pub(super) use last_items::drops_table;
 pub use read::{definition, item, local, open_transactions, read, response, table_count};
 pub(super) use responses::kept_items;
 pub(super) use rows::RowAudit;
@@ -282,10 +284,6 @@ impl<'a> Tables<'a> {
         after: Option<&Record>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if key.element == Element::Value {
-            let name = String::from_utf8_lossy(&key.key);
-            return self.follow_definition(definition(self.partition, &name, store)?, store);
-        }
         let decode = |stored: &Bytes| {
             decode_value(
                 ColumnFamily::Records,
@@ -294,6 +292,15 @@ impl<'a> Tables<'a> {
             )
         };
         let before: Option<Record> = before.map(decode).transpose()?;
+
+        if key.element == Element::Value {
+            let next = definition(self.partition, &String::from_utf8_lossy(&key.key), store)?;
+            if let Some((stored, _)) = before.as_ref().and_then(live) {
+                self.keep_last_items(stored, &next, store)?;
+            }
+            return self.follow_definition(next, store);
+        }
+
         let versions = [before.as_ref(), after].map(|record| record.and_then(live));
         let Some(location) = Location::of(key).filter(|_| versions != [None, None]) else {
             return Ok(());

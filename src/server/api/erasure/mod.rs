@@ -14,9 +14,10 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use sterna_core::state::forget::{ForgetData, ForgetRequest, Keys, RecordPage, Remnant};
 use sterna_core::state::tables::{ImageCursor, ImagePage};
 use sterna_core::{
-    Consistency, Data, Duration, Element, Operation, Outcome, RecordKey, RegionId, Request,
-    Timestamp, VersionVector,
+    Consistency, Data, Duration, Element, Feature, Operation, Outcome, RecordKey, RegionId,
+    Request, Timestamp, VersionVector,
 };
+use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::erasure::{EraseRequest, Erased};
 use sterna_wire::hash_token;
 use tokio::time::Instant;
@@ -151,6 +152,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
 
                 // The deletes add images of their own to the streams.
                 self.replicate_from(&[self.api.own_region]).await?;
+                self.forget_last_writes().await?;
                 cursor.stage = Stage::Images(Searches::new());
                 Ok(Some(99))
             }
@@ -168,6 +170,30 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let partitions = BTreeSet::from_iter(self.searches.iter().map(|(partition, _)| *partition));
         let waits = stream::iter(partitions).map(|partition| self.replicate(partition, sources));
         waits.buffer_unordered(CONCURRENT_WAITS).try_collect().await
+    }
+
+    /// Deletes the values that flushes and deleted tables have kept for backups, in all regions of the target's partitions.
+    async fn forget_last_writes(&self) -> Result<(), Error> {
+        let has_bulk_deletions = match self.request.keyspace.merge {
+            MergePolicy::Redis | MergePolicy::Tables => true,
+            MergePolicy::Lww | MergePolicy::Siblings => false,
+        };
+        if !has_bulk_deletions || !self.api.supports(Feature::FlushVectors) {
+            return Ok(());
+        }
+
+        let groups = groups_of(self.request.keyspace);
+        let partitions = BTreeSet::from_iter(self.searches.iter().map(|(partition, _)| *partition));
+        let mut calls = Vec::new();
+        for partition in partitions {
+            let forget = |region: &Option<RegionId>| {
+                self.forget(*region, partition, vec![Remnant::LastWrites])
+            };
+            calls.extend(groups.iter().map(forget));
+        }
+
+        let calls = stream::iter(calls).buffer_unordered(CONCURRENT_WAITS);
+        calls.try_collect().await
     }
 
     /// It asks each region what it has, and not whether the others have that. So it works while two of them have only a relay.
@@ -295,11 +321,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
 
         // A growth moves the earlier shards of a stream as wholes, so any partition may have the images.
         let keyspace = self.request.keyspace;
-        let regions = if keyspace.is_strong {
-            vec![None]
-        } else {
-            keyspace.regions.iter().copied().map(Some).collect()
-        };
+        let regions = groups_of(keyspace);
         let places = (0..self.api.partition_count(keyspace))
             .flat_map(|partition| regions.iter().map(move |region| (*region, partition)));
         let places = Vec::from_iter(places);
@@ -379,5 +401,14 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
             ..Request::new(self.request.keyspace.id, operation, Consistency::Regional)
         };
         self.api.node.call(request, self.request.timeout).await
+    }
+}
+
+/// The [regions of requests](Request::region) that reach each Raft group of a partition. A strong keyspace has only one.
+pub(super) fn groups_of(keyspace: &Keyspace) -> Vec<Option<RegionId>> {
+    if keyspace.is_strong {
+        vec![None]
+    } else {
+        keyspace.regions.iter().copied().map(Some).collect()
     }
 }

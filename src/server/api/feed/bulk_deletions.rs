@@ -1,19 +1,28 @@
-//! Reads the [logs of flushes and deleted tables](sterna_core::deletion_log), for the pages of the feed and for the console.
+//! Reads the [logs of flushes and deleted tables](sterna_core::deletion_log), for the pages of the feed and for the console, and
+//! what the partitions had just before them, for backups.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
 use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Scope, flushes_key, is_flushes_key};
+use sterna_core::state::forget::{
+    self, ForgetData, ForgetRequest, LastValues, LastWritesQuery, MarkChoice,
+};
 use sterna_core::tables::Definition;
 use sterna_core::{
-    Consistency, Data, Feature, Operation, Outcome, RecordKey, RegionId, Request, VisibleValue,
+    Consistency, Data, Feature, Operation, Outcome, RecordKey, RegionId, Request, VersionVector,
+    VisibleValue,
 };
 use sterna_placement::{Keyspace, MergePolicy};
-use sterna_wire::feed::{BulkDeletion, DeletionScope};
+use sterna_wire::change_record::ChangeRecord;
+use sterna_wire::feed::{BulkDeletion, DeletionScope, DeletionState, LastWrites};
 
-use crate::api::{Api, Error, ErrorKind, NodeHandle, region_name};
+use crate::api::erasure::groups_of;
+use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext, region_name};
+use crate::node::Permit;
 
 use super::PageBuilder;
 
@@ -79,6 +88,139 @@ impl<N: NodeHandle> Api<N> {
             }
         }
         Ok(())
+    }
+
+    /// What a partition had just before a deletion that the feed has reported. The permit reserves the memory of the records.
+    pub(crate) async fn last_writes(
+        &self,
+        deletion: &BulkDeletion,
+        wants_records: bool,
+        request: &RequestContext<'_>,
+    ) -> Result<(LastWrites<ChangeRecord>, Permit), Error> {
+        // The records are of all keys, so a token with a prefix may not see them.
+        request.caller.check_key(&[])?;
+        self.require(Feature::FlushVectors, "keep no last writes")?;
+        if deletion.partition >= self.partition_count(request.keyspace) {
+            let message = "the keyspace has no such partition: give an entry of `bulk_deletions` from its feed";
+            return Err(Error::new(ErrorKind::Unsupported, message));
+        }
+
+        let found = self.find_marks(deletion, wants_records, request).await?;
+        let mut marks = found.iter().flatten();
+        let state = if found.is_empty() {
+            DeletionState::Unknown
+        } else if found.contains(&None) {
+            DeletionState::Arriving
+        } else if marks.clone().any(|it| it.has_deleted_later_writes) {
+            DeletionState::DeletedLaterWrites
+        } else if marks.all(|it| it.is_finished) {
+            DeletionState::Finished
+        } else {
+            DeletionState::Running
+        };
+
+        let mut needs = VersionVector::default();
+        let mut page = PageBuilder::default();
+        let mut table_items = Vec::new();
+        for of_region in found.into_iter().flatten() {
+            needs.join(&of_region.needs);
+            match of_region.values {
+                Some(LastValues::Keys(items)) => {
+                    for (key, value) in items {
+                        page.bytes += key.size() + value.size();
+                        let record = sterna_evaluator::change_record_of(&key, value);
+                        page.records.extend(record);
+                    }
+                }
+                Some(LastValues::Items(items)) => table_items.extend(items),
+                None => {}
+            }
+        }
+
+        // A reader keeps the last record of each item.
+        table_items.sort_by_key(|item| item.timestamp);
+        for item in table_items {
+            page.add_table_value(&item.key, item.value.as_ref())?;
+        }
+
+        let permit = self.budget_for(request).reserve(page.bytes)?;
+        let last_writes = LastWrites {
+            state,
+            needs: needs.iter().collect(),
+            items: page.records,
+        };
+        Ok((last_writes, permit))
+    }
+
+    /// The mark of each region that applies a deletion to its own state, if that has arrived. Empty if even its origin has none.
+    async fn find_marks(
+        &self,
+        deletion: &BulkDeletion,
+        wants_values: bool,
+        request: &RequestContext<'_>,
+    ) -> Result<Vec<Option<forget::LastWrites>>, Error> {
+        let groups = groups_of(request.keyspace);
+        let is_origin = |group: &&Option<RegionId>| {
+            group.is_none_or(|it| region_name(&self.topology, it) == deletion.region)
+        };
+        let Some(&origin) = groups.iter().find(is_origin) else {
+            return Ok(Vec::new());
+        };
+
+        let scope = match &deletion.scope {
+            DeletionScope::AllDatabases => Scope::AllDatabases,
+            DeletionScope::Database { database } => Scope::Database(*database),
+            DeletionScope::Table { table } => Scope::Table(table.clone()),
+        };
+        let find = |region, partition, choice, wants_values| {
+            let query = LastWritesQuery {
+                scope: scope.clone(),
+                choice,
+                wants_values,
+            };
+            self.find_mark(region, partition, query, request)
+        };
+
+        // A flush deletes what its own region has.
+        let logged = MarkChoice::Logged(deletion.began_ms);
+        if !matches!(scope, Scope::Table(_)) {
+            let found = find(origin, deletion.partition, logged, wants_values).await?;
+            return Ok(found.into_iter().map(Some).collect());
+        }
+
+        // The first partition has decided on the drop. Each region has taken writes until it heard of that.
+        let decided = find(origin, 0, logged, false).await?;
+        let Some(generation) = decided.and_then(|it| it.generation) else {
+            return Ok(Vec::new());
+        };
+        let choice = MarkChoice::Generation(generation);
+        let questions = groups.iter();
+        let questions = questions.map(|it| find(*it, deletion.partition, choice, wants_values));
+        try_join_all(Vec::from_iter(questions)).await
+    }
+
+    async fn find_mark(
+        &self,
+        region: Option<RegionId>,
+        partition: u16,
+        query: LastWritesQuery,
+        request: &RequestContext<'_>,
+    ) -> Result<Option<forget::LastWrites>, Error> {
+        let find = Box::new(ForgetRequest::FindLastWrites(query));
+        let operation = Operation::Forget(partition, find);
+        let sent = Request {
+            region,
+            ..Request::new(request.keyspace.id, operation, Consistency::Regional)
+        };
+
+        let outcome = self.node.call(sent, request.timeout).await;
+        let Outcome::Read(Data::Forget(data), _) = outcome else {
+            return Err(self.error(&outcome, request));
+        };
+        let ForgetData::LastWrites(found) = *data else {
+            return Err(Error::wrong_answer());
+        };
+        Ok(found)
     }
 
     /// The latest flushes and deleted tables of all keyspaces that this region stores. It checks no permissions.
@@ -154,7 +296,7 @@ impl<N: NodeHandle> Api<N> {
         key: Bytes,
     ) -> Option<Vec<BulkDeletion>> {
         let operation = Operation::Inspect(partition, key);
-        let request = Request::new(keyspace.id, operation, Consistency::Eventual);
+        let request = Request::new(keyspace.id, operation, Consistency::Regional);
         let outcome = self.node.call(request, READ_TIMEOUT).await;
         let Outcome::Read(Data::Inspection(found), _) = outcome else {
             return None;

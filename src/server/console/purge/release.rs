@@ -7,7 +7,8 @@ use sterna_consensus::LogIndex;
 use sterna_core::state::purge::{Leftovers, PurgeData, PurgeRequest};
 use sterna_core::state::tables::{KeptItems, RESPONSE_MICROS};
 use sterna_core::{
-    Consistency, Data, Duration, Operation, Outcome, RegionId, Request, VersionVector, Wall,
+    Consistency, Data, Duration, Feature, Operation, Outcome, RegionId, Request, VersionVector,
+    Wall,
 };
 use sterna_placement::Keyspace;
 use sterna_wire::purge::PurgeWait;
@@ -55,6 +56,8 @@ impl<N: NodeHandle> Release<'_, N> {
         let has_ended = |_, it: &Leftovers| is_later(it.transaction_at);
         let surveys = self.until(10, "has an open transaction", has_ended).await;
 
+        // The kept values are stored as responses, but no retry needs them, so there is no reason to wait until they expire.
+        self.drop_last_writes(15).await;
         self.await_responses(latest(&surveys)).await;
         self.collect_garbage().await;
 
@@ -65,7 +68,10 @@ impl<N: NodeHandle> Release<'_, N> {
         // Entries that have become due meanwhile are left to the sweeps.
         self.await_sweeps(88).await;
 
-        let indexes = self.truncate_change_logs().await;
+        let mut indexes = self.truncate_change_logs().await;
+        // Until then, a flush could copy the names of deleted keys from the change logs.
+        indexes.extend(self.drop_last_writes(98).await);
+
         self.note(100, Vec::new());
         indexes
     }
@@ -187,6 +193,21 @@ impl<N: NodeHandle> Release<'_, N> {
             .await
             .into_iter()
             .collect()
+    }
+
+    /// Deletes what flushes and deleted tables have kept for backups. Returns the entries that have done so.
+    async fn drop_last_writes(&self, percent: u64) -> Indexes {
+        if !self.api.supports(Feature::FlushVectors) {
+            return Indexes::new();
+        }
+
+        let drop_values = async |group| loop {
+            let answer = self.insist(percent, group, PurgeRequest::DropLastWrites);
+            if let PurgeData::Survey(survey) = answer.await {
+                return (group, survey.index);
+            }
+        };
+        Indexes::from_iter(join_all(self.groups().map(drop_values)).await)
     }
 
     async fn survey_all(&self, percent: u64) -> BTreeMap<RegionId, Leftovers> {

@@ -12,7 +12,8 @@ use sterna_placement::Keyspace;
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Changes, Content};
 use sterna_wire::feed::{
-    FillStep, KeyspacePosition, WHOLE_KEYS_RECORDS_MAX, decode_position, encode_position,
+    BulkDeletion, FillStep, KeyspacePosition, WHOLE_KEYS_RECORDS_MAX, decode_position,
+    encode_position,
 };
 use sterna_wire::json::Results;
 
@@ -49,7 +50,11 @@ struct RecordsJson<const MAX: usize> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PositionJson {
-    after: String,
+    after: Option<String>,
+    /// Asks for the last writes before this deletion, instead of a page.
+    before: Option<BulkDeletion>,
+    /// Whether the answer to `before` has the records.
+    records: Option<bool>,
 }
 
 #[derive(Serialize)]
@@ -78,6 +83,8 @@ pub(crate) async fn read<N: NodeHandle>(
 }
 
 /// Like [`read`], with the position in the body. That of many partitions does not fit into a URL.
+///
+/// The body may name a flush or a deleted table instead, to get the last writes before it.
 pub(crate) async fn read_after_body<N: NodeHandle>(
     http: &HttpApi<N>,
     uri: &Uri,
@@ -98,10 +105,26 @@ pub(crate) async fn read_after_body<N: NodeHandle>(
 
     let budget = http.api.budget_for(&request);
     let limit = BodyLimit::new(POSITION_BYTES_MAX, "position");
-    let (PositionJson { after }, _permit) = limit.read_json(body, &budget).await?;
-    options.query.position = parse_position(after.as_bytes(), request.keyspace, partitions)?;
+    let (position, _permit): (PositionJson, _) = limit.read_json(body, &budget).await?;
 
-    answer(http, options, &request).await
+    match (position.after, position.before, position.records) {
+        (Some(after), None, None) => {
+            options.query.position =
+                parse_position(after.as_bytes(), request.keyspace, partitions)?;
+            answer(http, options, &request).await
+        }
+        (None, Some(deletion), records) => {
+            let found = http
+                .api
+                .last_writes(&deletion, records.unwrap_or(true), &request);
+            let (last_writes, _permit) = Box::pin(found).await?;
+            json_on_other_thread(last_writes).await
+        }
+        _ => Err(Problem::new(
+            Code::BadBody,
+            "the body needs either `after` alone, or `before` and perhaps `records`",
+        )),
+    }
 }
 
 fn parse_query(uri: &Uri, keyspace: &Keyspace, partitions: u16) -> Result<ReadOptions, Problem> {
@@ -215,15 +238,19 @@ async fn answer<N: NodeHandle>(
         return Ok(http.json(&page, &session));
     }
 
-    let encoded = Tasks::blocking(move || json(&page)).await;
-    let mut response = encoded.ok_or_else(|| {
+    let mut response = json_on_other_thread(page).await?;
+    http.put_session(response.headers_mut(), &session);
+    Ok(response)
+}
+
+async fn json_on_other_thread(value: impl Serialize + Send + 'static) -> Result<Response, Problem> {
+    let encoded = Tasks::blocking(move || json(&value)).await;
+    encoded.ok_or_else(|| {
         Problem::new(
             ErrorKind::Unavailable,
             "the node is stopping: ask another one",
         )
-    })?;
-    http.put_session(response.headers_mut(), &session);
-    Ok(response)
+    })
 }
 
 fn remove_number(record: &mut ChangeRecord) {

@@ -3,7 +3,7 @@
 use sterna_consensus::LogIndex;
 
 use crate::replicate::truncation_steps;
-use crate::state::forget::ForgetRequest;
+use crate::state::forget::{ForgetRequest, Remnant};
 use crate::state::purge::PurgeRequest;
 use crate::{Command, Feature, Operation};
 
@@ -23,6 +23,9 @@ impl Leading<'_> {
                     commands.push(Command::DropStaleEntries(page.clone()));
                 }
                 PurgeRequest::TruncateLogs(changes) => commands = truncation_steps(state, changes),
+                PurgeRequest::DropLastWrites => {
+                    commands.push(Command::Forget(vec![Remnant::LastWrites]));
+                }
                 PurgeRequest::Survey
                 | PurgeRequest::FindKeptItems(_)
                 | PurgeRequest::FindStaleEntries(_) => {}
