@@ -1,4 +1,5 @@
-//! Keeps a backup from taking confined keyspaces out of their regions, and from leaving them out, unless the user has chosen that.
+//! Keeps a backup from taking confined keyspaces out of their regions, and from passing for complete without them, unless the user has
+//! chosen that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -17,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// What a backup does with the confined keyspaces of other regions.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Confinement {
-    /// Leave out the confined keyspaces that the endpoint's region does not have. The backup records their names
+    /// Leave out the confined keyspaces that the endpoint's region does not have. Without this, they count as not saved, and
+    /// the exit code is 1
     #[arg(long)]
     skip_confined: bool,
     /// Save these keyspaces all the same, which takes their data out of their regions
@@ -54,6 +56,34 @@ impl Confinement {
         let is_outside = |it: &mut KeyspaceEntry| it.confined && !it.regions.contains(region);
         let removed = status.keyspaces.extract_if(.., is_outside);
         removed.map(|keyspace| keyspace.name).collect()
+    }
+
+    /// Removes the keyspaces that must not be read, says why, and returns their names. Fails if no other is left.
+    pub(super) fn refuse(&self, status: &mut Status, notes: &mut dyn Write) -> Result<Vec<String>> {
+        let mut refusals = Vec::new();
+        for keyspace in &status.keyspaces {
+            let why = self.check(keyspace).err();
+            refusals.extend(why.map(|why| (keyspace.name.clone(), why)));
+        }
+        status.keyspaces.retain(|it| self.check(it).is_ok());
+
+        let mut names = Vec::new();
+        for (name, why) in refusals {
+            if status.keyspaces.is_empty() {
+                return Err(why);
+            }
+            writeln!(notes, "note: {why}")?;
+            names.push(name);
+        }
+        Ok(names)
+    }
+
+    /// Fails if a keyspace is confined, and the region is unknown. The backup may well be inside, and must not go on without it.
+    pub(super) fn check_is_located(&self, status: &Status) -> Result<()> {
+        if self.region.is_some() {
+            return Ok(());
+        }
+        status.keyspaces.iter().try_for_each(|it| self.check(it))
     }
 
     /// Fails if a keyspace must not be read.

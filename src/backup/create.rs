@@ -27,6 +27,7 @@ use super::confined::{Confinement, print_left_out};
 use super::description::Description;
 use super::encryption::{RecipientArgs, Recipients};
 use super::erasures::{self, Poller, Watermark, Watermarks};
+use super::last_writes;
 use super::loss::{FirstIds, Loss, lost_keyspaces, unaccepted};
 use super::reader::Reader;
 use super::rekeying::{changed_recipients, check_none_is_encrypted};
@@ -140,10 +141,7 @@ impl CreateArgs {
             out,
             "{name}: {kind}, {count} keyspaces, {lines} lines, {size}B, {seconds:.1} s"
         )?;
-        for keyspace in &manifest.missing {
-            writeln!(out, "  not saved: keyspace {keyspace}")?;
-        }
-        print_left_out(&manifest, out)?;
+        print_not_saved(&manifest, out)?;
         if let Err(error) = erasures {
             writeln!(out, "  not saved: the erasures: {error}")?;
         }
@@ -158,16 +156,22 @@ impl CreateArgs {
         notes: &mut dyn Write,
     ) -> Result<Created> {
         let (mut status, mut description) = Description::fetch(client).await?;
+        if description.hides_keyspaces {
+            return Err(CommandError::usage(
+                "nothing was saved: the access token lacks some keyspaces of the cluster. Use a token for all keyspaces",
+            ));
+        }
 
         let mut confinement = self.confinement.clone();
         // A follower must also know its region for the keyspaces that are confined later.
         if self.follow || status.keyspaces.iter().any(|it| it.confined) {
             confinement.locate(&self.node).await?;
         }
+        confinement.check_is_located(&status)?;
         let left_out = confinement.leave_out(&mut status);
-        for keyspace in &status.keyspaces {
-            confinement.check(keyspace)?;
-        }
+        // A follower gets the whole status, so that it has a gap in the keyspaces that it must not read.
+        let mut readable = status.clone();
+        let refused = confinement.refuse(&mut readable, notes)?;
 
         // Read the topology first: only the feeds can fail over to other nodes.
         let topology = match current(client).await {
@@ -263,7 +267,7 @@ impl CreateArgs {
             let mut writer = self.writer(store, folder, recipients);
             let source = Source {
                 client,
-                status: &status,
+                status: &readable,
                 description: &description,
                 erasures: &erasures,
             };
@@ -289,6 +293,14 @@ impl CreateArgs {
         };
 
         manifest.left_out = left_out;
+        manifest.missing.extend(refused);
+        Box::pin(last_writes::compare_new(
+            client,
+            &status,
+            &mut manifest,
+            &backups,
+        ))
+        .await;
 
         let losses = self.losses(store, &backups, &manifest, &first_ids);
         if let Some(why) = self.refusal(&backups, &manifest, &losses) {
@@ -450,7 +462,9 @@ impl CreateArgs {
             let after = before.map(|before| before.position.clone());
             let after = after.filter(|position| position != START);
             let position = after.as_deref().unwrap_or(START);
-            let feed = Feed::new(client, status, name, position, self.patience)?;
+            let mut feed = Feed::new(client, status, name, position, self.patience)?;
+            // Any replica will do for the first pass, because the second one catches up.
+            feed.catch_up(Consistency::Eventual);
             copies.push(KeyspaceCopy {
                 name: name.clone(),
                 feed: feed
@@ -607,6 +621,14 @@ impl CreateArgs {
             copy.name
         )
     }
+}
+
+/// Prints a line for each keyspace of the cluster that a new backup lacks.
+pub(super) fn print_not_saved(backup: &Manifest, out: &mut dyn Write) -> io::Result<()> {
+    for keyspace in &backup.missing {
+        writeln!(out, "  not saved: keyspace {keyspace}")?;
+    }
+    print_left_out(backup, out)
 }
 
 /// Why an incremental backup has become a full one, and how to avoid that.

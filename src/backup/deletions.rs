@@ -15,6 +15,7 @@ use sterna_wire::Utc;
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
 
 use super::catalog::{Manifest, time_of};
+use super::last_writes::Comparison;
 use super::segment::PRECISION_MICROS;
 
 /// How many deletions a backup keeps for a keyspace. Each segment of a follower repeats them.
@@ -40,6 +41,9 @@ pub(super) struct Sighting {
     pub(super) before: Wall,
     /// When a follower last saw it delete more.
     active_until: Wall,
+    /// Whether the state before it is complete, if this backup has asked the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) comparison: Option<Comparison>,
     /// By partition, when it began there, and how many keys it has deleted.
     #[serde(skip)]
     partitions: BTreeMap<u16, (Wall, u64)>,
@@ -101,7 +105,7 @@ pub(super) fn undoable(backups: &[Manifest]) -> Vec<Deletion> {
 
     // The feed reports old deletions again, and several followers may run. Sightings of the same command overlap in time.
     let mut deletions = join_overlapping(deletions, Sighting::merge);
-    deletions.retain(|it| it.sighting.keys > 0 || it.sighting.table().is_some());
+    deletions.retain(|it| it.sighting.has_deleted());
 
     // Once a region has been removed, the feed reports its deletions without its name. The first sighting has the right one.
     deletions.sort_by(|a, b| (a.identity(), a.sighting.seen).cmp(&(b.identity(), b.sighting.seen)));
@@ -174,6 +178,7 @@ impl Sighting {
             seen: arrival.at,
             before: arrival.time_before(part),
             active_until: Wall(0),
+            comparison: None,
             partitions: BTreeMap::new(),
         };
         sighting.add(part, arrival);
@@ -223,6 +228,47 @@ impl Sighting {
             self.before = other.before;
         }
         self.active_until = self.active_until.max(other.active_until);
+    }
+
+    /// Whether there is anything to undo.
+    pub(super) fn has_deleted(&self) -> bool {
+        self.keys > 0 || self.table().is_some()
+    }
+
+    /// Whether another backup has seen the same command, and as much of it. The name of a table may be encrypted there.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        (&self.region, self.began, self.ended) == (&other.region, other.began, other.ended)
+    }
+
+    /// Whether a sighting is of this deletion, which may consist of several commands.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        self.overlaps(other) && self.began <= other.began
+    }
+
+    /// When it has ended, by the clocks of the cluster.
+    pub(super) fn ended(&self) -> Wall {
+        self.ended
+    }
+
+    /// When the feed last reported something new of it.
+    pub(super) fn last_seen(&self) -> Wall {
+        self.seen.max(self.active_until)
+    }
+
+    /// What the feed has reported for a partition. One entry stands for a deleted table in all of them.
+    pub(super) fn part(&self, partition: u16) -> Option<BulkDeletion> {
+        let (began, keys) = match self.table() {
+            Some(_) => (self.began, 0),
+            None => *self.partitions.get(&partition)?,
+        };
+        Some(BulkDeletion {
+            scope: self.scope.clone(),
+            region: self.region.clone(),
+            partition,
+            began_ms: began.0 / 1000,
+            ended_ms: self.ended.0 / 1000,
+            keys,
+        })
     }
 
     pub(super) fn table(&self) -> Option<&str> {

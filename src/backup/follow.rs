@@ -26,13 +26,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::ago;
 use super::catalog::{Manifest, is_name};
-use super::confined::print_left_out;
-use super::create::{CreateArgs, Created, FULL_EVERY};
+use super::create::{CreateArgs, Created, FULL_EVERY, print_not_saved};
 use super::encryption::Recipients;
 use super::erasures::{self, Poller};
 use super::reader::Reader;
 use super::recorder::{Recorder, Settings, now};
-use super::report::report;
+use super::report::{report, report_following};
 use super::store::Store;
 
 /// The time between two segments while data changes.
@@ -123,7 +122,7 @@ impl Follower {
                 run.base.kind(),
                 run.base.lines()
             )?;
-            print_left_out(&run.base, out)?;
+            print_not_saved(&run.base, out)?;
             out.flush()?;
             // A run goes on while the next base is made, and a little longer, so that there is no gap.
             let recording = self.record(Rc::clone(&run)).boxed_local().shared();
@@ -249,7 +248,16 @@ impl Follower {
             );
         }
         self.save(&run.recorder).await?;
-        Ok(is_complete && has_erasures)
+
+        let folders = self.blocking(|store| store.list("").map_err(store.error("read", "")));
+        let has_base = folders.await?.contains(&run.base.name);
+        if !has_base {
+            tracing::warn!(
+                "backup {} was deleted, so its segments cannot be restored",
+                run.base.name
+            );
+        }
+        Ok(is_complete && has_erasures && has_base)
     }
 
     /// Saves new erasures until the run ends, and once more then. Returns whether it has saved all.
@@ -334,6 +342,7 @@ impl Follower {
                 if may_report {
                     report(&recorder.client(), complete).await;
                 }
+                report_following(&recorder.client(), &recorder.followed_tables()).await;
                 return Ok(());
             };
             tracing::warn!("{error}");
@@ -357,7 +366,9 @@ impl Follower {
 /// Waits a while for all writes that were acknowledged so far. Returns whether they were read.
 async fn catch_up(recorder: &Recorder) -> bool {
     let (wanted, start) = (now(), Instant::now());
-    while recorder.complete() < wanted && start.elapsed() < CATCH_UP_MAX {
+    while (recorder.complete() < wanted || recorder.awaits_last_writes())
+        && start.elapsed() < CATCH_UP_MAX
+    {
         sleep(TICK).await;
     }
     recorder.complete() >= wanted
@@ -845,6 +856,33 @@ mod tests {
         let next = follower.next_run(&run).await;
         assert_eq!(next.status.region, "us");
         assert_eq!(Vec::from_iter(next.base.left_out), ["people"]);
+    }
+
+    #[tokio::test]
+    async fn a_follower_outside_a_confined_keyspace_saves_the_rest_and_is_never_complete() {
+        let setup = two_regions().await;
+        confine(&setup, "people", "us");
+        let follower = follower_with(&setup, &[]);
+        let run = follower.first_run().await.unwrap();
+        assert_eq!(run.base.missing, ["people"]);
+
+        setup.fake.put("eu", "default", b"a", Some(b"1"));
+        save_when(&follower, &run, |it| !it.is_idle()).await;
+
+        assert_eq!(run.recorder.complete(), Wall(0));
+        let output = restore(&setup, "--consistency regional").await;
+        assert_contains(&output, "default: 1 lines");
+        assert_contains(&output, "not restored: keyspace people");
+    }
+
+    #[tokio::test]
+    async fn a_follower_whose_base_was_deleted_ends_with_a_failure() {
+        let (_setup, follower) = start().await;
+        let run = Rc::new(follower.first_run().await.unwrap());
+        follower.store.delete_folder(&run.base.name).unwrap();
+
+        run.end.cancel();
+        assert!(!follower.record(run).await);
     }
 
     #[tokio::test]

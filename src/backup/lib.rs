@@ -11,6 +11,7 @@ mod encryption;
 mod erasures;
 mod follow;
 mod hold;
+mod last_writes;
 mod loss;
 mod marks;
 mod not_begun;
@@ -41,7 +42,7 @@ use sterna_command::{CommandError, Exit, Result, RunningCommand, clock};
 use sterna_core::Wall;
 use sterna_wire::Utc;
 
-use catalog::{Manifest, ancestors, ends, load, unreadable_newest};
+use catalog::{Catalog, Manifest, ancestors, ends, load, unreadable_newest};
 use create::CreateArgs;
 use encryption::IdentityArgs;
 use reader::Reader;
@@ -95,6 +96,8 @@ pub struct BackupArgs {
 #[derive(Subcommand, Clone, Debug)]
 enum BackupAction {
     /// Show all backups, the times that followers have saved, and the flushes and deleted tables that can be undone
+    ///
+    /// Without --max-age, the exit code is 1 if a backup is not listed because it is damaged.
     List {
         /// The directory or URL of the backups
         dir: PathBuf,
@@ -108,7 +111,7 @@ enum BackupAction {
         #[command(flatten)]
         identities: IdentityArgs,
     },
-    /// Read all backups, and check that nothing is missing or damaged. If something is, the exit code is 1
+    /// Read all backups, and check that nothing is missing or damaged. If something is, or is archived, the exit code is 1
     ///
     /// Encrypted backups are compared with their checksums. With --identity, their content is checked, too.
     Verify {
@@ -123,7 +126,9 @@ enum BackupAction {
     /// cluster always stay. If they are damaged, nothing is deleted, and the exit code is 1.
     ///
     /// More than 32 days without a backup may mean a wrong clock. Then --keep counts from the last backup before that pause, until
-    /// the first one after it is old enough.
+    /// the first one after it is old enough. Meanwhile the exit code is 1.
+    ///
+    /// It is also 1 if the path has no backups, if an old one stays because it is damaged, or if all stay because of a loss of data.
     Prune {
         /// The directory or URL of the backups
         dir: PathBuf,
@@ -197,6 +202,7 @@ fn list(
     let store = reader.store;
     let mut catalog = load(reader, notes)?;
     reader.check_any_secret(&catalog.backups)?;
+    let is_all_readable = unreadable(&catalog).next().is_none();
     match cluster_id {
         Some(id) => clusters::select(&mut catalog, id)?,
         None => clusters::note_several(&catalog.backups, "Choose one with --cluster-id:", notes)?,
@@ -226,7 +232,7 @@ fn list(
         )?;
     }
     let Some(max_age) = max_age else {
-        return Ok(Exit::Success);
+        return Ok(Exit::success_if(is_all_readable));
     };
     let newest = backups
         .last()
@@ -261,7 +267,10 @@ fn prune(
     let catalog = load(Reader::without_secret(store), notes)?;
     let backups = &catalog.backups;
     let Some(newest) = backups.last() else {
-        return Ok(Exit::Success);
+        return Err(CommandError::Negative(format!(
+            "nothing was deleted, because {} has no backup that can be read: give the directory that `sterna backup` got",
+            store.root().display()
+        )));
     };
     clusters::note_several(
         backups,
@@ -306,7 +315,9 @@ fn prune(
     }
 
     // A backup with a date in the future counts as being as old as the next one.
-    let (oldest, mut is_recent) = (oldest_kept(backups, keep, notes)?, true);
+    let wanted_oldest = ago(keep);
+    let oldest = oldest_kept(backups, &wanted_oldest, keep, notes)?;
+    let mut is_recent = true;
     let all = backups.iter().zip(ends(backups)).rev();
     let recent = all.filter_map(|(one, end)| {
         if !one.is_in_future() {
@@ -325,8 +336,22 @@ fn prune(
         .rev()
         .filter(|one| !kept.contains(&first(one)))
         .collect();
+
+    let mut is_all_deleted = oldest == wanted_oldest;
+    let oldest_name = oldest.replace(':', "-");
+    for name in unreadable(&catalog).filter(|name| **name < oldest_name) {
+        writeln!(
+            notes,
+            "note: backup {name} is old, but stays because it cannot be read. If no later backup continues it, delete its folder"
+        )?;
+        is_all_deleted = false;
+    }
+
+    let abandoned = oldest.min(ago(UNFINISHED_MAX)).replace(':', "-");
+    let unfinished = catalog.unfinished.iter().filter(|name| **name < abandoned);
     if old.is_empty() {
-        return Ok(Exit::Success);
+        delete_folders(store, unfinished, out)?;
+        return Ok(Exit::success_if(is_all_deleted));
     }
     let in_future = newest
         .is_in_future()
@@ -355,27 +380,45 @@ fn prune(
             notes,
             "note: nothing was deleted, because a backup was refused for a loss of data. To go on, make a backup, or delete {hold}"
         )?;
-        return Ok(Exit::Success);
+        return Ok(Exit::Negative);
     }
 
-    let abandoned = oldest.min(ago(UNFINISHED_MAX)).replace(':', "-");
-    let unfinished = catalog.unfinished.iter().filter(|name| **name < abandoned);
     let mut folders = Vec::from_iter(old.into_iter().map(Manifest::folder));
     let mut seen = BTreeSet::new();
     folders.retain(|folder| seen.insert(folder.clone()));
-    for name in folders.iter().chain(unfinished) {
+    delete_folders(store, folders.iter().chain(unfinished), out)?;
+    hold::delete(store, &folders).map_err(store.error("delete", ""))?;
+    Ok(Exit::success_if(is_all_deleted))
+}
+
+fn delete_folders<'a>(
+    store: &dyn Store,
+    folders: impl Iterator<Item = &'a String>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    for name in folders {
         store
             .delete_folder(name)
             .map_err(store.error("delete", name))?;
         writeln!(out, "deleted {name}")?;
     }
-    hold::delete(store, &folders).map_err(store.error("delete", ""))?;
-    Ok(Exit::Success)
+    Ok(())
+}
+
+/// The names of the finished backups whose manifests or last segments are damaged, or of a later release.
+fn unreadable(catalog: &Catalog) -> impl Iterator<Item = &String> {
+    let read = BTreeSet::from_iter(catalog.backups.iter().map(|one| &one.name));
+    let names = catalog.names.difference(&catalog.archived);
+    names.filter(move |name| !read.contains(name))
 }
 
 /// The time before which backups are old. A clock that jumps ahead must not make all of them old at once.
-fn oldest_kept(backups: &[Manifest], keep: Duration, notes: &mut dyn Write) -> Result<String> {
-    let oldest = ago(keep);
+fn oldest_kept(
+    backups: &[Manifest],
+    oldest: &str,
+    keep: Duration,
+    notes: &mut dyn Write,
+) -> Result<String> {
     let dated = backups.iter().zip(ends(backups));
     let dated = dated.filter_map(|(one, end)| (!one.is_in_future()).then_some(end));
     let (old, recent): (Vec<&str>, Vec<&str>) = dated.partition(|end| **end < *oldest);
@@ -383,7 +426,7 @@ fn oldest_kept(backups: &[Manifest], keep: Duration, notes: &mut dyn Write) -> R
     let next = time(recent.first()).map_or_else(clock::wall, |next| next.0);
     let Some(last) = time(old.last()).filter(|last| last.to_string() < before(next, PAUSE_MAX))
     else {
-        return Ok(oldest);
+        return Ok(oldest.to_owned());
     };
     writeln!(
         notes,

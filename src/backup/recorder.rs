@@ -10,10 +10,13 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use sterna_client::Client;
+use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result, clock};
 use sterna_core::{Consistency, Wall};
+use sterna_placement::MergePolicy;
 use sterna_transfer::feed::{
     Feed, START, can_complete_transactions, find_keyspace, has_distributed_transactions, nodes,
 };
@@ -23,12 +26,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::catalog::{FORMAT, FORMAT_ENCRYPTED, Keyspace, Manifest, format_for, time_of};
 use super::confined::Confinement;
-use super::deletions::{self, Arrival};
+use super::deletions::{self, Arrival, Sighting};
 use super::description::Description;
 use super::encryption::{Recipients, position_without_keys};
 use super::erasures::Watermarks;
+use super::last_writes::{
+    self, Answer, CONCURRENT_QUESTIONS, Comparison, Question, Records, SavedState, SavedWrites,
+};
 use super::not_begun::has_not_begun;
-use super::segment::{Header, PRECISION_MICROS, Track, compress};
+use super::segment::{FOLDER_SUFFIX, Header, PRECISION_MICROS, Track, compress};
 
 /// How often a feed is read. This, the staleness and the time of a request must add up to less than two seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,6 +48,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const CONFINED_WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Compressed bytes at which reading pauses until a segment takes them.
 const PENDING_BYTES_MAX: usize = 16 << 20;
+/// How long the cluster keeps the last writes before a deletion, and the follower keeps asking for them.
+const LAST_WRITES_KEPT_MICROS: u64 = 60_000_000;
+/// The tracks of last writes have ids from here on, far from those of keyspaces.
+const FIRST_LAST_WRITES_TRACK: u64 = 1 << 32;
 
 /// What the user has chosen for a follower.
 #[derive(Clone)]
@@ -63,11 +73,14 @@ pub(super) struct Recorder {
     left_out: RefCell<BTreeSet<String>>,
     /// When that status arrived. Keyspaces that were created later are not read yet.
     checked_at: Cell<Wall>,
+    /// Since when the cluster may have had a keyspace that the access token lacks.
+    hidden_since: Cell<Option<Wall>>,
     header: RefCell<Header>,
     /// The compressed records of the next segment, by track.
     records: RefCell<BTreeMap<u64, Vec<u8>>>,
     /// The tracks whose last page was empty, and left them with whole transactions.
     settled: RefCell<BTreeSet<u64>>,
+    next_last_writes_track: Cell<u64>,
     /// The erasures that are saved so far.
     pub(super) erasures: RefCell<Watermarks>,
     pub(super) pending_bytes_max: usize,
@@ -134,8 +147,10 @@ impl Recorder {
             began,
             header: RefCell::new(header),
             checked_at: Cell::new(time_of(&base.began)),
+            hidden_since: Cell::new(None),
             records: RefCell::default(),
             settled: RefCell::default(),
+            next_last_writes_track: Cell::new(FIRST_LAST_WRITES_TRACK),
             erasures: RefCell::default(),
             pending_bytes_max: PENDING_BYTES_MAX,
             is_lost: Cell::new(false),
@@ -148,11 +163,36 @@ impl Recorder {
     }
 
     pub(super) fn complete(&self) -> Wall {
-        self.header.borrow().complete().min(self.checked_at.get())
+        let all_known_at = self.hidden_since.get().unwrap_or(self.checked_at.get());
+        self.header.borrow().complete().min(all_known_at)
     }
 
     pub(super) fn leaves_out_keyspaces(&self) -> bool {
         !self.header.borrow().left_out.is_empty()
+    }
+
+    /// The keyspaces with tables whose changes it saves.
+    pub(super) fn followed_tables(&self) -> Vec<String> {
+        let (_, status) = &*self.status.borrow();
+        let header = self.header.borrow();
+        let is_read = |name: &str| {
+            let track = header.tracks.values().rfind(|it| it.name == name);
+            track.is_some_and(|it| it.dropped.is_none() && it.read_position.is_some())
+        };
+
+        let keyspaces = status.keyspaces.iter();
+        let with_tables = keyspaces.filter(|it| policy_of(it) == Some(MergePolicy::Tables));
+        let allowed = with_tables.filter(|it| self.settings.confinement.check(it).is_ok());
+        allowed
+            .filter(|it| is_read(&it.name))
+            .map(|it| it.name.clone())
+            .collect()
+    }
+
+    /// Whether it has yet to learn what some flush or deleted table has found.
+    pub(super) fn awaits_last_writes(&self) -> bool {
+        let ids = Vec::from_iter(self.header.borrow().tracks.keys().copied());
+        ids.into_iter().any(|id| !self.questions(id).is_empty())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -196,6 +236,13 @@ impl Recorder {
             let before = self.checked_at.replace(checked_at);
             if checked_at < before {
                 return Err(CommandError::Stopped("the clock has gone back".to_owned()));
+            }
+
+            if description.hides_keyspaces && self.hidden_since.get().is_none() {
+                tracing::warn!(
+                    "a keyspace is not saved, because the access token lacks it: restart the follower with a token for all keyspaces"
+                );
+                self.hidden_since.set(Some(before));
             }
 
             let header = &mut *self.header.borrow_mut();
@@ -358,6 +405,14 @@ impl Recorder {
                     .poll(id, client, (&name, &position), Consistency::Regional)
                     .await;
             }
+            // The cluster keeps the last writes only for a while, so they come before the next page.
+            if result.is_ok()
+                && let Err(error) = Box::pin(self.save_last_writes(id, client, &name)).await
+            {
+                tracing::warn!(
+                    "the last writes before a deletion in {name} are not saved yet: {error}"
+                );
+            }
             match result {
                 Ok(Progress::Current) => {}
                 Ok(Progress::Behind) => continue,
@@ -378,6 +433,107 @@ impl Recorder {
                 Err(_) => drop(untried.pop_front()),
             }
             sleep_until(next).await;
+        }
+    }
+
+    /// The open questions about the deletions in a keyspace, each with the index of its sighting.
+    fn questions(&self, id: u64) -> Vec<(usize, Question)> {
+        let header = self.header.borrow();
+        let Some(track) = header.tracks.get(&id).filter(|it| it.dropped.is_none()) else {
+            return Vec::new();
+        };
+
+        let oldest = Wall(now().0.saturating_sub(LAST_WRITES_KEPT_MICROS));
+        let mut questions = Vec::new();
+        for (index, sighting) in track.entry.bulk_deletions.iter().enumerate() {
+            if sighting.last_seen() >= oldest {
+                let open = Question::all(sighting, Records::Wanted);
+                questions.extend(open.into_iter().map(|it| (index, it)));
+            }
+        }
+        questions
+    }
+
+    /// Asks each open question once, and adds the last writes to the next segment.
+    async fn save_last_writes(&self, id: u64, client: &Client, name: &str) -> Result<()> {
+        for questions in self.questions(id).chunks(CONCURRENT_QUESTIONS) {
+            let answers = questions.iter().map(|(_, it)| it.ask(client, name));
+            let answers = try_join_all(answers).await?;
+
+            for ((index, question), answer) in questions.iter().zip(answers) {
+                self.add_last_writes(id, *index, question, answer)?;
+            }
+            if self.is_full() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares an answer with the restore points before its deletion, which is the sighting with this index.
+    fn add_last_writes(
+        &self,
+        id: u64,
+        index: usize,
+        question: &Question,
+        answer: Answer,
+    ) -> Result<()> {
+        let header = &mut *self.header.borrow_mut();
+        let Some(track) = header.tracks.get_mut(&id) else {
+            return Ok(());
+        };
+        let Some(Sighting {
+            before,
+            comparison: Some(comparison),
+            ..
+        }) = track.entry.bulk_deletions.get_mut(index)
+        else {
+            return Ok(());
+        };
+
+        let points = track
+            .recent_points
+            .iter()
+            .filter(|(point, _)| point.at <= *before);
+        let states = points.filter_map(|(point, position)| SavedState::new(point.lines, position));
+        let records = comparison.add(question, answer, states);
+        if records.is_empty() {
+            return Ok(());
+        }
+
+        let text = String::from_iter(records.iter().flat_map(|record| [record.get(), "\n"]));
+        let frame = compress(&text)?;
+        header.format = header.format.max(format_for(&text));
+
+        let next = &self.next_last_writes_track;
+        let saved = comparison.saved.get_or_insert_with(|| SavedWrites {
+            track: next.replace(next.get() + 1),
+            lines: 0,
+            bytes: 0,
+        });
+        saved.lines += records.len() as u64;
+        saved.bytes += frame.len() as u64;
+
+        let track_id = saved.track;
+        let track = header.tracks.entry(track_id);
+        track.or_insert_with(Track::of_last_writes).length += frame.len();
+        self.records
+            .borrow_mut()
+            .entry(track_id)
+            .or_default()
+            .extend(frame);
+        Ok(())
+    }
+
+    /// Begins a comparison for each new deletion. The feed also repeats old ones, which the base has undergone.
+    fn begin_comparisons(&self, sightings: &mut [Sighting], base: &str, partitions: u16) {
+        let oldest = Wall(self.began.0.saturating_sub(LAST_WRITES_KEPT_MICROS));
+
+        for sighting in sightings {
+            if sighting.has_deleted() && sighting.ended() >= oldest {
+                let new = || Comparison::new(format!("{base}{FOLDER_SUFFIX}"), partitions);
+                sighting.comparison.get_or_insert_with(new);
+            }
         }
     }
 
@@ -477,6 +633,10 @@ impl Recorder {
                 &page.bulk_deletions,
                 arrival,
             );
+            if last_writes::are_logged(&status) {
+                let sightings = &mut track.entry.bulk_deletions;
+                self.begin_comparisons(sightings, &header.base, keyspace.partition_count);
+            }
 
             if self.settings.recipients.is_empty() {
                 track.entry.position.clone_from(&feed.position);

@@ -5,7 +5,7 @@
 //!
 //! An encrypted segment is the frame of a redacted header, a line break, and then a plain segment in the format of `age`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write as _};
 use std::iter;
 use std::sync::Arc;
@@ -28,6 +28,8 @@ pub(super) const FOLDER_SUFFIX: &str = ".follow";
 const ENCRYPTED_SUFFIX: &str = ".encrypted";
 /// How much older than a time the state may be that is restored for it.
 pub(super) const PRECISION_MICROS: u64 = 2_000_000;
+/// So many restore points keep their positions. The pages of a large flush add some before the cluster is asked about it.
+const RECENT_POINTS_MAX: usize = 32;
 /// Segments that are read at the same time.
 const READ_AHEAD: usize = 16;
 /// The most bytes of these segments, unless a single one has more.
@@ -83,7 +85,7 @@ pub(super) struct Header {
     pub(super) tracks: BTreeMap<u64, Track>,
 }
 
-/// A keyspace that is followed.
+/// A keyspace that is followed. A track without a name has the [last writes](super::last_writes) before a deletion instead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Track {
     pub(super) name: String,
@@ -92,6 +94,9 @@ pub(super) struct Track {
     /// The position after the last page, if one was read. In an encrypted segment, `entry` has the last one without keys instead.
     #[serde(skip)]
     pub(super) read_position: Option<String>,
+    /// The latest restore points, also those of earlier segments, each with the position of the feed.
+    #[serde(skip)]
+    pub(super) recent_points: VecDeque<(Point, String)>,
     pub(super) created: Wall,
     pub(super) dropped: Option<Wall>,
     /// The length of its records in this segment.
@@ -397,6 +402,14 @@ impl Header {
 }
 
 impl Track {
+    /// A track for last writes. It exists at no time, so only the comparison that names it leads to its records.
+    pub(super) fn of_last_writes() -> Self {
+        Self {
+            dropped: Some(Wall(0)),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn point_at(&self, time: Wall) -> Option<&Point> {
         self.points
             .iter()
@@ -423,6 +436,15 @@ impl Track {
                 complete,
                 erasures,
             }),
+        }
+
+        self.recent_points
+            .pop_back_if(|(last, _)| last.lines == lines);
+        let position = self.read_position.as_ref().unwrap_or(&self.entry.position);
+        let point = self.points.last().map(|it| (*it, position.clone()));
+        self.recent_points.extend(point);
+        if self.recent_points.len() > RECENT_POINTS_MAX {
+            self.recent_points.pop_front();
         }
     }
 }

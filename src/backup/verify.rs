@@ -48,7 +48,7 @@ pub(super) fn verify(
 
         let Some(found) = found else {
             unchecked.insert(name.clone());
-            // Old chains may be archived, but a recovery must not wait for the newest.
+            // Old chains may be archived on purpose, so only the newest counts as a problem: a recovery must not wait for it.
             wrong += usize::from(names.last() == Some(name));
             bar.suspend(|| {
                 writeln!(
@@ -101,7 +101,7 @@ pub(super) fn verify(
         )?;
     }
     // Whoever gives a secret asks for a check of the content.
-    let is_all_checked = locked.is_none() || reader.identities.is_empty();
+    let is_all_checked = unchecked.is_empty() && (locked.is_none() || reader.identities.is_empty());
     Ok(Exit::success_if(
         wrong == 0 && !names.is_empty() && is_all_checked,
     ))

@@ -11,6 +11,7 @@ use super::RestoreArgs;
 use super::point::{self, RestorePoint, RestoreTime};
 use crate::catalog::{Manifest, time_of};
 use crate::deletions::{Deletion, Sighting};
+use crate::last_writes::Verdict;
 use crate::reader::Reader;
 use crate::selection::Selection;
 
@@ -169,22 +170,39 @@ pub(super) fn note_latest_deletion(
     Ok(())
 }
 
-/// Says which writes cannot come back: the feed has no history, so a value that was deleted before it was read is gone.
-pub(super) fn note_last_writes(backup: &Manifest, notes: &mut dyn Write) -> Result<()> {
-    if backup.series.is_some() {
-        writeln!(
-            notes,
-            "note: writes that the follower had not read by then are not restored. A follower that keeps up misses two seconds \
-             at most"
-        )?;
+/// Says which writes before a deletion the state in `source` lacks, as a reason for the report.
+pub(super) fn lost_writes(
+    verdict: Verdict,
+    source: &Manifest,
+    notes: &mut dyn Write,
+) -> Result<Option<String>> {
+    let last_saved = if source.series.is_some() {
+        "that the follower had not read by then".to_owned()
     } else {
-        writeln!(
-            notes,
-            "note: writes after backup {} are not restored",
-            backup.name
-        )?;
-    }
-    Ok(())
+        format!("after backup {}", source.name)
+    };
+
+    Ok(match verdict {
+        Verdict::Complete => None,
+        Verdict::NotLogged => {
+            writeln!(
+                notes,
+                "note: writes {last_saved} are not restored. The cluster cannot tell whether there were any, because the deletion is \
+                 from before its upgrade or a resharding"
+            )?;
+            None
+        }
+        Verdict::Unconfirmed => Some(format!(
+            "perhaps writes {last_saved}: the deletion had not ended in all partitions and regions, or the cluster did not answer. If it \
+             was in the last minute, repeat the command soon"
+        )),
+        Verdict::LacksWritesDuring => {
+            Some("what clients wrote while the flush ran, which it has deleted too".to_owned())
+        }
+        Verdict::LacksWritesBefore => Some(format!(
+            "the last changes before the deletion, which no backup has: those {last_saved}"
+        )),
+    })
 }
 
 /// Whether a command may have deleted some of the selected keys.

@@ -257,35 +257,4 @@ impl RestoreArgs {
         );
         Err(CommandError::Negative(reason))
     }
-
-    /// The backup has none of the selected keys, so a restore would only delete. That needs --keyspace, which is easily forgotten.
-    pub(super) fn report_no_match(&self, backup: &Manifest, notes: &mut dyn Write) -> Result<()> {
-        let chosen = self.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
-        let mut problem = format!("backup {} has no such key in `{chosen}`", backup.name);
-        let others = backup.keyspaces.keys().chain(&backup.missing);
-        let others: Vec<&str> = others
-            .map(String::as_str)
-            .filter(|name| *name != chosen)
-            .collect();
-        if !others.is_empty() {
-            problem += &format!(
-                ". Choose another of its keyspaces with -k: {}",
-                others.join(", ")
-            );
-        }
-        if self.missing {
-            return Err(CommandError::Negative(format!(
-                "nothing was changed: {problem}"
-            )));
-        }
-        if self.keyspace.is_none() || self.is_keyspace_implied {
-            return Err(CommandError::Negative(format!(
-                "nothing was changed: {problem}\nto delete these keys from `{chosen}`, repeat the command with -k {chosen}"
-            )));
-        }
-        Ok(writeln!(
-            notes,
-            "note: these keys are only deleted, because {problem}"
-        )?)
-    }
 }

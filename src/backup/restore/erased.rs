@@ -64,12 +64,14 @@ impl AllErasures {
     }
 
     /// Warns if the newest backup has known more erasures of a keyspace than there are now, and than the restored state has undergone.
+    /// Returns whether none is lost.
     pub(super) fn note_lost(
         &self,
         newest: &Manifest,
         sources: &[(&str, &Manifest)],
         notes: &mut dyn Write,
-    ) -> Result<()> {
+    ) -> Result<bool> {
+        let mut has_all = true;
         for &(name, source) in sources {
             let (wanted, found) = (newest.erasure_count(name), self.of_keyspace(name).count());
             if wanted > found.max(source.erasure_count(name)) {
@@ -78,9 +80,10 @@ impl AllErasures {
                     "warning: the folder `{FOLDER}` lacks {} erasures of `{name}`, so their data may come back: erase it again",
                     wanted - found
                 )?;
+                has_all = false;
             }
         }
-        Ok(())
+        Ok(has_all)
     }
 
     /// Says so if an erasure has ended during the restore, and names something that was restored. Returns whether none has.

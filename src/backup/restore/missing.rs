@@ -75,6 +75,8 @@ struct Report {
 
 impl Job<'_> {
     /// Writes the keys that are missing, and prints how many. Returns a reason for each one that was not restored.
+    ///
+    /// `flushed_keys` is how many keys an undone flush has deleted, unless its last writes are known to be complete.
     pub(super) async fn write_missing(
         &self,
         reader: Reader<'_>,
@@ -121,17 +123,15 @@ impl Job<'_> {
         report.print(name, out)?;
         print_erased(written.erased, out)?;
 
-        // The last writes before a flush may be in no backup. Their names are gone, but their number shows. The report lacks
-        // erased keys, although the backup has them, so with any of these the numbers say nothing.
+        // The report lacks erased keys, although the backup has them, so with any of these the numbers say nothing.
         let saved = report.total();
         if let Some(flushed) = flushed_keys
             && flushed > saved
             && written.erased == 0
         {
-            writeln!(
-                out,
-                "  the flush has deleted {flushed} keys, and the backup has only {saved}"
-            )?;
+            let reason =
+                format!("the flush has deleted {flushed} keys, and the backup has only {saved}");
+            report.refused.insert(0, reason);
         }
         Ok(report.refused)
     }

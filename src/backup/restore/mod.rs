@@ -5,6 +5,7 @@
 mod before;
 mod check;
 mod choose;
+mod deleting;
 mod erased;
 mod fill;
 mod missing;
@@ -36,6 +37,7 @@ use crate::catalog::{Catalog, Keyspace, load};
 use crate::deletions::{self, Deletion};
 use crate::description::{Description, is_confined};
 use crate::encryption::IdentityArgs;
+use crate::last_writes::{Comparisons, Verdict};
 use crate::reader::Reader;
 use crate::selection::{Selection, SelectionArgs};
 use crate::store::open;
@@ -57,13 +59,14 @@ const PRINTED_MAX: usize = 20;
 /// of certificates.
 ///
 /// With --key or --prefix, only these keys are made as they were, and all others stay as they are. In a keyspace for tables, they
-/// select whole tables by name.
+/// select whole tables by name. If the backup has none of the keys, or lacks one of the tables, only --replace deletes them.
 ///
 /// To undo a flush or a `DeleteTable`, give its time with --before. With --missing, what clients have written since then stays.
+/// If some writes from before it cannot be restored, the exit code is 1.
 ///
 /// Tables are filled unseen, and then each replaces the present one at once. Until then, clients use the present tables.
 ///
-/// An empty keyspace does not wait for a region that is cut off: that region is named, and gets the data later.
+/// An empty keyspace does not wait for a region that is cut off, which gets the data later.
 ///
 /// What was erased with `sterna erase` is left out, whichever time is restored.
 ///
@@ -105,7 +108,7 @@ pub struct RestoreArgs {
     /// Restore only this keyspace [default: all; with --key or --prefix, `default`]
     #[arg(long, short = 'k', value_name = "NAME")]
     keyspace: Option<String>,
-    /// Whether --before has set `keyspace`. Only one that the user has named allows a restore that does nothing but delete.
+    /// Whether --before has set `keyspace`. Only one that the user has named allows --replace for a restore that does nothing but delete.
     #[arg(skip)]
     is_keyspace_implied: bool,
     /// If --before undoes a whole flush: how many keys that has deleted.
@@ -119,7 +122,7 @@ pub struct RestoreArgs {
     as_table: Option<String>,
     #[command(flatten)]
     keys: SelectionArgs,
-    /// First delete everything that the keyspaces have
+    /// First delete everything that the keyspaces have. With --key or --prefix, delete these keys or tables even if the backup lacks them
     #[arg(long)]
     replace: bool,
     /// Restore only the keys that do not exist now, and delete or change nothing. For keyspaces of Redis clients, and with --before also
@@ -157,6 +160,8 @@ struct Found {
     status: Status,
     catalog: Catalog,
     deletions: Vec<Deletion>,
+    /// With --before: what the backups know about the last writes before the deletion.
+    comparisons: Option<Comparisons>,
     erasures: AllErasures,
     /// When it had read the catalog.
     start: Instant,
@@ -214,10 +219,12 @@ impl RestoreArgs {
         self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
 
         let deletions = deletions::undoable(&catalog.backups);
+        let mut comparisons = None;
         let (args, keys) = match self.before {
             Some(time) => {
                 let deletion = self.find_deletion(time, &deletions)?;
                 before::check_name_is_known(reader, deletion, &catalog.backups)?;
+                comparisons = Some(Comparisons::of(deletion, &catalog.backups));
                 self.undoing(deletion, notes)?
             }
             None => (self.clone(), keys),
@@ -228,6 +235,7 @@ impl RestoreArgs {
             status,
             catalog,
             deletions,
+            comparisons,
             erasures,
             start,
         };
@@ -242,6 +250,7 @@ impl RestoreArgs {
             mut status,
             mut catalog,
             deletions,
+            comparisons,
             mut erasures,
             start,
         }: Found,
@@ -289,19 +298,32 @@ impl RestoreArgs {
                 "note: the backup lacks `{name}`, so that comes from backup {}",
                 source.name
             )?;
+            // A follower lacks a keyspace whenever another has read it later.
+            if backup.series.is_none() {
+                errors.push(format!(
+                    "keyspace {name}: its writes after {}",
+                    source.ended
+                ));
+            }
         }
 
         before::note_deletions_under_way(&deletions, &sources, &keys, notes)?;
-        if self.before.is_some() {
-            before::note_last_writes(backup, notes)?;
+        let mut last_writes = None;
+        let mut flushed_keys = self.flushed_keys;
+        if let Some((comparisons, (name, source))) = comparisons.as_ref().zip(sources.first()) {
+            let (verdict, track) = comparisons.judge(source, name);
+            errors.extend(before::lost_writes(verdict, source, notes)?);
+            last_writes = track;
+            flushed_keys = flushed_keys.filter(|_| verdict != Verdict::Complete);
         } else if self.missing && self.at.is_none() {
             before::note_latest_deletion(&deletions, &sources, &keys, notes)?;
         }
 
         let mut erased = self.erased(reader.store, &erasures, &backups, (&sources, &keys))?;
-        if let Some(newest) = &newest {
-            erasures.note_lost(newest, &sources, notes)?;
-        }
+        let has_all_erasures = match &newest {
+            Some(newest) => erasures.note_lost(newest, &sources, notes)?,
+            None => true,
+        };
 
         let options = self.saved_options(reader, &sources)?;
         if self.rebuild {
@@ -326,6 +348,7 @@ impl RestoreArgs {
         let mut jobs = self.jobs(&client, &status, &backups, &sources, &keys)?;
         for job in &mut jobs {
             job.erased = erased.remove(job.source).unwrap_or_default();
+            job.chain.extend(last_writes.map(|track| ("", track)));
             job.target.check_token().await?;
         }
         let bytes = jobs
@@ -339,17 +362,9 @@ impl RestoreArgs {
         }
 
         let summaries = self.check_data(reader, &jobs, status.limits, &bar)?;
-        let is_empty = summaries
-            .iter()
-            .all(|summary| summary.records == summary.erased);
-        if is_empty && keys.is_named() && self.as_table.is_none() {
-            if summaries.iter().any(|summary| summary.erased > 0) {
-                writeln!(
-                    notes,
-                    "note: what the backup has of these keys was erased, and is never restored"
-                )?;
-            }
-            self.report_no_match(backup, notes)?;
+        for checked in jobs.iter().zip(&summaries) {
+            self.check_not_only_deleting(reader, backup, checked, notes)
+                .await?;
         }
         self.check_regions(&jobs).await?;
 
@@ -358,7 +373,7 @@ impl RestoreArgs {
         }
         for (job, summary) in jobs.iter().zip(&summaries) {
             errors.extend(if self.missing {
-                job.write_missing(reader, summary, self.flushed_keys, &bar, out)
+                job.write_missing(reader, summary, flushed_keys, &bar, out)
                     .await?
             } else {
                 self.write_keyspace(reader, job, summary, &bar, out, notes)
@@ -376,7 +391,8 @@ impl RestoreArgs {
             let refused = revocations::restore(&client, revoked, self.patience, out).await?;
             errors.splice(..0, refused);
         }
-        if self.only_keyspace(&keys).is_none() {
+        let has_all_keyspaces = self.only_keyspace(&keys).is_some() || backup.left_out.is_empty();
+        if !has_all_keyspaces {
             confined::print_left_out(backup, out)?;
         }
         for reason in errors.iter().take(PRINTED_MAX) {
@@ -390,8 +406,9 @@ impl RestoreArgs {
             "restored {}, which ended at {}: {seconds:.1} s, {count} errors",
             backup.name, backup.ended
         )?;
+        let is_complete = errors.is_empty() && has_all_keyspaces && is_everywhere;
         Ok(Exit::success_if(
-            errors.is_empty() && is_everywhere && keeps_erasures,
+            is_complete && has_all_erasures && keeps_erasures,
         ))
     }
 

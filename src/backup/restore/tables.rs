@@ -2,6 +2,8 @@
 //!
 //! Before cluster version 9, a restore drops each table that it replaces, and creates it again. Later it uses [fills](super::fill).
 
+use std::collections::BTreeSet;
+
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
 use sterna_command::{CommandError, Result};
@@ -130,6 +132,27 @@ pub(super) async fn check_still_empty(
     Ok(())
 }
 
+/// The tables that the backup lacks, of those that the user has named and those that a prefix selects in the cluster.
+pub(super) async fn unsaved(
+    target: &Target<'_>,
+    keys: &Selection,
+    saved: &NewestTables,
+) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::from_iter(selected(target, keys, saved).await?);
+    if let Selection::Keys(_, named) = keys {
+        names.extend(
+            named
+                .iter()
+                .map(|it| String::from_utf8_lossy(it).into_owned()),
+        );
+    }
+
+    for name in saved_names(saved) {
+        names.remove(&name);
+    }
+    Ok(names)
+}
+
 /// Drops the selected tables that the backup lacks.
 pub(super) async fn drop_unsaved(
     target: &Target<'_>,
@@ -189,7 +212,7 @@ fn description_of(table: &NewestTable) -> Option<Description> {
 }
 
 /// The names of the tables that the backup has, in order.
-fn saved_names(saved: &NewestTables) -> Vec<String> {
+pub(super) fn saved_names(saved: &NewestTables) -> Vec<String> {
     let defined = saved
         .iter()
         .filter(|(_, table)| table.description.is_some());

@@ -154,14 +154,14 @@ impl RestoreArgs {
         let evicted = eviction_check
             .delete_incomplete(job.target.feed(START)?, &job.sender)
             .await?;
+        let mut errors = Vec::new();
         if evicted > 0 {
-            writeln!(
-                out,
-                "  {evicted} collections are missing: the cache had no room for them, or they have expired"
-            )?;
+            errors.push(format!(
+                "{evicted} collections are missing: the cache had no room for them, or they have expired during the restore"
+            ));
         }
 
-        let mut errors = Vec::from_iter(refused.into_iter().map(|(_, reason)| reason));
+        errors.extend(refused.into_iter().map(|(_, reason)| reason));
         write!(
             notes,
             "{}",
@@ -287,10 +287,14 @@ impl RestoreArgs {
             }
         }
         let mut is_everywhere = lacking.values().all(Vec::is_empty);
-        for Job { target, .. } in jobs.iter().filter(|job| self.may_delete(job.keys)) {
+        for Job { target, keys, .. } in jobs {
             for region in target.skipped() {
                 let name = &target.keyspace.name;
-                writeln!(out, "  not replaced: what only {region} has of `{name}`")?;
+                if self.may_delete(keys) {
+                    writeln!(out, "  not replaced: what only {region} has of `{name}`")?;
+                } else {
+                    writeln!(out, "  {region} lacks `{name}` so far: it is cut off")?;
+                }
                 is_everywhere = false;
             }
         }

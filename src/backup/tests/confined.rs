@@ -21,17 +21,46 @@ pub(crate) fn confine(setup: &Setup, keyspace: &'static str, region: &'static st
 }
 
 #[tokio::test]
-async fn only_a_backup_from_outside_needs_a_choice() {
+async fn a_backup_from_outside_saves_the_rest_and_fails() {
     let setup = two_regions().await;
+    setup.fake.put("eu", "default", b"a", Some(b"1"));
     confine(&setup, "people", "us");
-    for options in ["", " --follow", " --consistency regional"] {
-        let output = setup.run(&format!("backup @backups{options}")).await;
+
+    for backup in ["backup @backups", "backup @backups --consistency regional"] {
+        assert_eq!(exit(&setup, backup).await, Some(Exit::Negative));
+        assert_contains(&setup.run(backup).await, "not saved: keyspace people");
         assert_contains(
-            &output,
+            &setup.notes(backup).await,
             "`people` is confined to us, and the endpoint is in eu",
         );
     }
-    assert!(!setup.dir.path().join("backups").exists());
+
+    for (command, wanted) in [
+        ("backup list @backups --max-age 1h", Exit::Negative),
+        ("restore @backups --replace", Exit::Negative),
+        ("restore @backups --replace -k default", Exit::Success),
+    ] {
+        assert_eq!(exit(&setup, command).await, Some(wanted), "{command}");
+    }
+    assert_eq!(setup.fake.lines("default").len(), 1);
+}
+
+#[tokio::test]
+async fn a_restore_fails_if_it_must_take_a_keyspace_from_an_older_backup() {
+    let setup = two_regions().await;
+    setup.run("backup @backups").await;
+    confine(&setup, "people", "us");
+    setup.run("backup @backups").await;
+
+    let restore = "restore @backups -k people --replace";
+    assert_contains(&setup.run(restore).await, "people: 1 lines");
+    assert_eq!(exit(&setup, restore).await, Some(Exit::Negative));
+}
+
+#[tokio::test]
+async fn a_backup_has_a_confined_keyspace_inside_or_by_choice() {
+    let setup = two_regions().await;
+    confine(&setup, "people", "us");
 
     let whole = "2 keyspaces, 1 lines";
     assert_contains(&setup.run("backup @taken --include-confined").await, whole);
@@ -70,6 +99,8 @@ async fn a_keyspace_that_is_left_out_is_named_by_every_command() {
     assert_contains(&notes, "leave out the confined keyspace `people`");
 
     assert_contains(&setup.run("restore @backups --replace").await, LEFT_OUT);
+    let ended = exit(&setup, "restore @backups --replace").await;
+    assert_eq!(ended, Some(Exit::Negative));
     let output = setup.run("restore @backups -k people --replace").await;
     assert_contains(&output, "has left out the confined keyspace `people`");
     assert_eq!(setup.fake.lines("people").len(), 4);

@@ -4,6 +4,7 @@ pub(crate) mod confined;
 pub(crate) mod encrypted;
 pub(crate) mod erased;
 mod pages;
+mod shortfalls;
 
 use std::fs;
 use std::io::Write;
@@ -259,7 +260,7 @@ async fn a_backup_waits_for_other_regions_once() {
     setup.fake.state().page_items_max = Some(1);
     setup.run("backup @backups").await;
     let cluster_versions = setup.fake.headers("sterna-consistency");
-    assert_eq!(cluster_versions, ["all_regions", "regional"]);
+    assert_eq!(cluster_versions, ["eventual", "all_regions", "regional"]);
 }
 
 #[tokio::test]
@@ -673,8 +674,11 @@ async fn keys_that_the_backup_lacks_are_deleted_only_in_a_named_keyspace() {
         .run("restore @backups -k default --key cart --database 0")
         .await;
     assert!(output.starts_with("--database is for"), "{output}");
-    assert_eq!(setup.fake.lines("default").len(), 2);
     setup.run("restore @backups -k default --key cart").await;
+    assert_eq!(setup.fake.lines("default").len(), 2);
+    setup
+        .run("restore @backups -k default --key cart --replace")
+        .await;
     assert_eq!(setup.fake.lines("default").len(), 1);
 }
 

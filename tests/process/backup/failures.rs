@@ -64,7 +64,8 @@ async fn a_backup_saves_the_keyspaces_of_the_regions_that_are_up() {
     cluster.ready_all(&["eu-1", "us-1"]).await;
     cluster.succeed("eu-1", "delete k -k local");
     cluster.succeed("us-1", "delete k");
-    cluster.succeed("us-1", "restore backups --replace");
+    let report = cluster.expect(1, "us-1", "restore backups --replace");
+    assert_has(&report, &["not restored: keyspace local: its writes after"]);
     assert!(cluster.succeed("eu-1", "get k -k local").contains("here"));
     assert!(cluster.succeed("eu-1", "get k").contains("saved"));
     cluster.succeed("us-1", "backup backups");
@@ -220,7 +221,7 @@ async fn a_restore_into_an_empty_keyspace_goes_on_without_a_region() {
         );
         cluster.succeed("us-1", "delete k");
     }
-    let report = cluster.expect(0, "us-1", "restore backups -k default");
+    let report = cluster.expect(1, "us-1", "restore backups -k default");
     assert_has(&report, &["us cannot reach eu", "default: 1 lines"]);
     cluster.start("eu-1");
     until("it has the data", async || {

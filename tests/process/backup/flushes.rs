@@ -17,7 +17,7 @@ use crate::harness::{
 /// Enough for two pages of a flush in each partition.
 const KEYS: usize = 12_000;
 
-async fn start(name: &str, regions: &[(&str, usize)]) -> ProcessCluster {
+pub(super) async fn start(name: &str, regions: &[(&str, usize)]) -> ProcessCluster {
     let keyspaces = "[[keyspace]]\nname = \"redis\"\nmerge = \"redis\"\npartitions = 2\n\
         [[keyspace]]\nname = \"tables\"\nmerge = \"tables\"\npartitions = 2\n";
     let text = with_ports(&topology(name, regions), &["redis"]) + keyspaces;
@@ -33,7 +33,7 @@ async fn start(name: &str, regions: &[(&str, usize)]) -> ProcessCluster {
     cluster
 }
 
-fn fill(client: &mut RedisClient, count: usize) {
+pub(super) fn fill(client: &mut RedisClient, count: usize) {
     let numbers = Vec::from_iter(0..count);
     for some in numbers.chunks(1_000) {
         let pairs = some.iter().map(|number| format!("key{number} old"));
@@ -144,7 +144,7 @@ async fn timed_a_flush_in_another_region_is_undone_and_later_writes_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_undo_says_if_the_backup_has_fewer_keys_than_the_flush_deleted() {
+async fn without_a_follower_an_undo_fails_if_clients_have_written_since_the_backup() {
     let cluster = start("fewer", &[("us", 1)]).await;
     let mut client = cluster.redis("us-1");
 
@@ -158,11 +158,15 @@ async fn an_undo_says_if_the_backup_has_fewer_keys_than_the_flush_deleted() {
             .pop()
             .unwrap();
         let undo = format!("restore backups --before {time}");
-        let report = cluster.succeed("us-1", &format!("{undo} --missing"));
+        let report = cluster.expect(1, "us-1", &format!("{undo} --missing"));
+        assert_has(
+            &report,
+            &["5 keys restored", "not restored: the last changes before"],
+        );
         let shortfall = format!("the flush has deleted {deleted} keys, and the backup has only 5");
         assert_eq!(report.contains(&shortfall), deleted > 5, "{report}");
 
-        let report = cluster.succeed("us-1", &format!("{undo} --missing --key key0"));
+        let report = cluster.expect(1, "us-1", &format!("{undo} --missing --key key0"));
         assert!(!report.contains("the backup has only"), "{report}");
     }
 
@@ -171,7 +175,7 @@ async fn an_undo_says_if_the_backup_has_fewer_keys_than_the_flush_deleted() {
     let time = &listed(&cluster, "deleted 5 keys")[0];
     let undo = format!("restore backups --before {time} --missing");
 
-    let report = cluster.succeed("us-1", &undo);
+    let report = cluster.expect(1, "us-1", &undo);
     assert!(report.contains("they were erased"), "{report}");
     assert!(!report.contains("the backup has only"), "{report}");
 }
@@ -212,7 +216,7 @@ async fn a_key_that_only_the_follower_has_saved_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn before_deletes_a_key_that_the_backup_lacks_only_if_the_keyspace_is_named() {
+async fn before_deletes_a_key_that_the_backup_lacks_only_with_its_keyspace_and_replace() {
     let cluster = start("guard", &[("us", 1)]).await;
     let mut client = cluster.redis("us-1");
     client.ok("SELECT 3|SET visits old");
@@ -222,16 +226,21 @@ async fn before_deletes_a_key_that_the_backup_lacks_only_if_the_keyspace_is_name
 
     let time = listed(&cluster, "FLUSHALL").remove(0);
     let undo = format!("restore backups --before {time}");
-    for keys in ["--key visits", "--prefix vis"] {
+    for keys in [
+        "--key visits",
+        "--prefix vis",
+        "--key visits -k redis",
+        "--key visits --replace",
+    ] {
         let report = cluster.expect(1, "us-1", &format!("{undo} {keys}"));
-        assert_has(&report, &["nothing was changed", "with -k redis"]);
+        assert_has(&report, &["nothing was changed", "with -k redis --replace"]);
     }
 
     cluster.succeed("us-1", &format!("{undo} --key visits --database 3"));
     let both = "SELECT 3|GET visits|SELECT 0|EXISTS visits";
     assert_eq!(client.call(both), "OK|old|OK|1");
 
-    cluster.succeed("us-1", &format!("{undo} --key visits -k redis"));
+    cluster.succeed("us-1", &format!("{undo} --key visits -k redis --replace"));
     assert_eq!(client.call(both), "OK|old|OK|0");
 }
 
@@ -277,7 +286,8 @@ async fn a_flush_while_the_follower_is_down_restores_only_its_database() {
         &["nothing was changed", "--allow-gap"],
     );
 
-    cluster.succeed("us-1", &format!("{undo} --allow-gap"));
+    let report = cluster.expect(1, "us-1", &format!("{undo} --allow-gap"));
+    assert_has(&report, &["not restored: the last changes before"]);
     let mut client = cluster.redis("us-1");
     assert_eq!(client.call("KEYS *|SELECT 3|DBSIZE|GET b"), "later|OK|2|2");
 

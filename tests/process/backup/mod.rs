@@ -2,6 +2,7 @@
 
 mod confined;
 mod counts;
+mod deleting;
 mod encrypted;
 mod erased;
 mod failures;
@@ -10,6 +11,7 @@ mod follow;
 mod large_changes;
 mod large_values;
 mod last_backup;
+mod last_writes;
 mod object_storage;
 mod partitions;
 mod real_buckets;

@@ -145,7 +145,7 @@ async fn the_habits_of_real_buckets_are_no_damage() {
     for key in first {
         bucket().archived = Some(key);
         assert_has(
-            &run(0, "backup verify"),
+            &run(1, "backup verify"),
             &["not checked", "1 backups can be restored"],
         );
         run(0, "restore --replace");

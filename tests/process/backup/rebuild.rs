@@ -153,7 +153,7 @@ async fn a_keyspace_that_begins_again_is_not_backed_up_but_an_emptied_one_is() {
     }
 
     let list = cluster.succeed("us-1", "backup list backups");
-    let report = cluster.succeed("us-1", "backup prune backups --keep 1ms");
+    let report = cluster.expect(1, "us-1", "backup prune backups --keep 1ms");
     assert_has(&report, &["nothing was deleted"]);
     assert_eq!(cluster.succeed("us-1", "backup list backups"), list);
     cluster.succeed("us-1", "restore backups -k orders --as default --replace");

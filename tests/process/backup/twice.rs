@@ -40,7 +40,8 @@ async fn counters_that_both_regions_restore_count_once() {
     for (node, delta) in NODES.into_iter().zip(1..) {
         cluster.start(node);
         cluster.ready(node, 0).await;
-        cluster.succeed(node, &restore);
+        // The other region is down, so it lacks the data.
+        cluster.expect(1, node, &restore);
         add(&cluster, node, delta);
         cluster.kill(&[node]);
     }

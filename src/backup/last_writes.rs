@@ -1,0 +1,328 @@
+//! Finds out whether the saved state from before a flush or a `DeleteTable` has all that this has deleted.
+//!
+//! For each partition, the cluster says which changes that state needs. A follower also gets the values of the last seconds, with which
+//! its last restore point suffices. It saves them in a track of their own, which only `restore --before` adds to that state.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use serde_json::value::RawValue;
+use sterna_client::internal::keyspace_path;
+use sterna_client::{Client, Error};
+use sterna_core::{Feature, VersionVector};
+use sterna_transfer::feed::{find_keyspace, nodes};
+use sterna_wire::feed::{
+    BulkDeletion, DeletionState, KeyspacePosition, LastWrites, decode_position,
+};
+use sterna_wire::json::Status;
+use tokio::time::{Instant, sleep};
+
+use super::catalog::{Keyspace, Manifest, time_of};
+use super::deletions::{Deletion, Sighting};
+use super::segment::FOLDER_SUFFIX;
+
+/// How many partitions are asked at the same time.
+pub(super) const CONCURRENT_QUESTIONS: usize = 8;
+/// How long a backup waits until a deletion has ended in all regions, and for a node that answers.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The result of comparing a saved state with what a deletion has found.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Comparison {
+    /// The folder of the backup or the segments with that state.
+    folder: String,
+    /// The result holds for the states with at least so many lines there.
+    lines_min: u64,
+    /// The worst verdict of all partitions.
+    verdict: Verdict,
+    /// The last writes, if a follower has got any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) saved: Option<SavedWrites>,
+    #[serde(skip)]
+    partition_count: u16,
+    /// The partitions that have answered.
+    #[serde(skip)]
+    partitions: BTreeMap<u16, Verdict>,
+}
+
+/// A track of the segments with the last writes before a deletion.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct SavedWrites {
+    pub(super) track: u64,
+    pub(super) lines: u64,
+    pub(super) bytes: u64,
+}
+
+/// Whether an undo brings everything back. The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Verdict {
+    Complete,
+    /// The cluster has no version vector of the deletion: it had an earlier cluster version then, or the keyspace has grown since.
+    NotLogged,
+    /// The deletion has not ended, or the cluster has not answered.
+    #[default]
+    Unconfirmed,
+    /// A flush has also deleted what clients wrote while it ran.
+    LacksWritesDuring,
+    /// The state lacks changes from before the deletion.
+    LacksWritesBefore,
+}
+
+/// Asks what a partition had before a deletion.
+pub(super) struct Question {
+    deletion: BulkDeletion,
+    wants_records: bool,
+}
+
+/// Whether the last writes are fetched. An ordinary backup could not add them to an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Records {
+    Wanted,
+    Unwanted,
+}
+
+/// A state that a restore can go back to.
+pub(super) struct SavedState {
+    lines: u64,
+    position: KeyspacePosition,
+}
+
+/// The answer to a [`Question`]. Its records stay raw JSON, like those of a page.
+pub(super) type Answer = LastWrites<Box<RawValue>>;
+
+/// All comparisons for one deletion, each with the track of its last writes.
+pub(super) struct Comparisons(Vec<(Comparison, Option<Keyspace>)>);
+
+/// Whether the cluster logs the version vectors of deletions.
+pub(super) fn are_logged(status: &Status) -> bool {
+    status.level >= Some(Feature::FlushVectors.cluster_version())
+}
+
+/// Compares the deletions that a new backup is the first to see with the last backup before each.
+pub(super) async fn compare_new(
+    client: &Client,
+    status: &Status,
+    new: &mut Manifest,
+    backups: &[Manifest],
+) {
+    if !are_logged(status) {
+        return;
+    }
+
+    for (name, entry) in &mut new.keyspaces {
+        let earlier = backups.iter();
+        let earlier = Vec::from_iter(earlier.filter_map(|it| Some((it, it.keyspaces.get(name)?))));
+
+        for sighting in &mut entry.bulk_deletions {
+            let mut known = earlier.iter().flat_map(|(_, it)| &it.bulk_deletions);
+            if !sighting.has_deleted() || known.any(|it| it.is_same_as(sighting)) {
+                continue;
+            }
+
+            let is_before = |backup: &Manifest| time_of(&backup.ended) <= sighting.before;
+            if let Some((backup, saved)) = earlier.iter().rfind(|(it, _)| is_before(it)) {
+                let partitions = find_keyspace(status, name).map_or(0, |it| it.partition_count);
+                sighting.comparison = Some(Comparison::new(backup.folder(), partitions));
+                compare(client, status, name, sighting, saved).await;
+            }
+        }
+    }
+}
+
+/// Asks the partitions until each has a verdict, or the time is up. The deletion then stays unconfirmed, which its undo reports.
+async fn compare(
+    client: &Client,
+    status: &Status,
+    name: &str,
+    sighting: &mut Sighting,
+    saved: &Keyspace,
+) {
+    let state = SavedState::new(saved.lines, &saved.position);
+    let nodes = nodes(client, status, name).unwrap_or_default();
+    let deadline = Instant::now() + WAIT_MAX;
+
+    for (_, node) in nodes.iter().cycle() {
+        let node = &node.clone().or_timeout(WAIT_MAX);
+        let questions = Question::all(sighting, Records::Unwanted);
+        let answers = questions
+            .into_iter()
+            .map(async |it| (it.ask(node, name).await, it));
+        let mut answers = stream::iter(answers).buffered(CONCURRENT_QUESTIONS);
+
+        let comparison = sighting.comparison.get_or_insert_default();
+        while let Some((answer, question)) = answers.next().await {
+            match answer {
+                Ok(answer) => _ = comparison.add(&question, answer, state.iter()),
+                Err(error) => {
+                    tracing::warn!("a deletion in keyspace {name} is not checked yet: {error}");
+                    break;
+                }
+            }
+        }
+
+        if Question::all(sighting, Records::Unwanted).is_empty() || Instant::now() >= deadline {
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+impl Question {
+    /// The questions for the partitions that have no verdict yet, and that a flush is known to have reached.
+    pub(super) fn all(sighting: &Sighting, records: Records) -> Vec<Self> {
+        let Some(comparison) = &sighting.comparison else {
+            return Vec::new();
+        };
+
+        let question = |partition| {
+            let verdict = comparison.partitions.get(&partition);
+            if verdict.is_some_and(|it| *it != Verdict::Unconfirmed) {
+                return None;
+            }
+            Some(Self {
+                deletion: sighting.part(partition)?,
+                wants_records: records == Records::Wanted && verdict.is_none(),
+            })
+        };
+        (0..comparison.partition_count)
+            .filter_map(question)
+            .collect()
+    }
+
+    pub(super) async fn ask(&self, client: &Client, keyspace: &str) -> Result<Answer, Error> {
+        let path = keyspace_path("changes", keyspace) + "/read";
+        let body = json!({"before": self.deletion, "records": self.wants_records});
+
+        // The node chooses the consistency level, because it may have to ask other regions.
+        let client = client.clone().with_consistency(None);
+        Ok(client.post_json(&path, &body).await?.body)
+    }
+}
+
+impl SavedState {
+    /// `None` if the position is none of a page.
+    pub(super) fn new(lines: u64, position: &str) -> Option<Self> {
+        let (_, position) = decode_position(position.as_bytes())?;
+        Some(Self { lines, position })
+    }
+
+    fn includes(&self, partition: u16, changes: &VersionVector) -> bool {
+        let position = self.position.partitions.get(usize::from(partition));
+        let since = position
+            .filter(|it| it.scan.is_none())
+            .and_then(|it| it.since.as_ref());
+        since.is_some_and(|it| it.includes(changes))
+    }
+}
+
+impl Comparison {
+    /// A comparison that no partition has answered yet.
+    pub(super) fn new(folder: String, partition_count: u16) -> Self {
+        Self {
+            folder,
+            partition_count,
+            ..Self::default()
+        }
+    }
+
+    /// Judges the answer of a partition. Returns the records that complete one of the `states`, the oldest of which is first.
+    pub(super) fn add(
+        &mut self,
+        question: &Question,
+        answer: Answer,
+        mut states: impl Iterator<Item = impl Borrow<SavedState>>,
+    ) -> Vec<Box<RawValue>> {
+        let partition = question.deletion.partition;
+        let mut verdict = match answer.state {
+            DeletionState::Arriving => return Vec::new(),
+            DeletionState::Unknown => Verdict::NotLogged,
+            DeletionState::Running => Verdict::Unconfirmed,
+            DeletionState::Finished => Verdict::Complete,
+            DeletionState::DeletedLaterWrites => Verdict::LacksWritesDuring,
+        };
+
+        // A running flush is asked again only to learn how it ends.
+        let mut records = Vec::new();
+        if verdict != Verdict::NotLogged && !self.partitions.contains_key(&partition) {
+            let needs = VersionVector::from_iter(answer.needs);
+            match states.find(|it| it.borrow().includes(partition, &needs)) {
+                Some(state) => {
+                    self.lines_min = self.lines_min.max(state.borrow().lines);
+                    records = answer.items;
+                }
+                None => verdict = Verdict::LacksWritesBefore,
+            }
+        }
+        self.partitions.insert(partition, verdict);
+
+        let is_answered = self.partitions.len() >= usize::from(self.partition_count);
+        let silent = (!is_answered).then_some(Verdict::Unconfirmed);
+        let all = self.partitions.values().copied().chain(silent);
+        self.verdict = all.max().unwrap_or_default();
+        records
+    }
+
+    fn holds_for(&self, source: &Manifest, keyspace: &str) -> bool {
+        // Before its first line, a follower has the state of its base.
+        let is_base = self.folder.strip_suffix(FOLDER_SUFFIX) == Some(&source.name);
+        let lines = source.keyspaces.get(keyspace).map(|it| it.lines);
+
+        self.folder == source.folder() && lines >= Some(self.lines_min)
+            || is_base && self.lines_min == 0
+    }
+}
+
+impl Comparisons {
+    /// Collects what the backups have found out about a deletion.
+    pub(super) fn of(deletion: &Deletion, backups: &[Manifest]) -> Self {
+        let mut all = Vec::new();
+        for backup in backups {
+            let entry = backup.keyspaces.get(&deletion.keyspace);
+            let sightings = entry.into_iter().flat_map(|it| &it.bulk_deletions);
+            let mut parts = Vec::from_iter(sightings.filter(|it| deletion.sighting.includes(it)));
+            parts.retain(|it| it.has_deleted());
+            parts.sort_by_key(|it| it.began);
+
+            let Some(mut comparison) = parts.first().and_then(|it| it.comparison.clone()) else {
+                continue;
+            };
+            // Flushes that overlap are undone as one. What the later ones have deleted was written while the first ran.
+            if parts.len() > 1 {
+                comparison.verdict = comparison.verdict.max(Verdict::LacksWritesDuring);
+            }
+
+            let saved = comparison.saved.zip(backup.series.clone());
+            let track = saved.map(|(saved, series)| Keyspace {
+                lines: saved.lines,
+                bytes: saved.bytes,
+                track: Some((series, saved.track)),
+                ..Keyspace::default()
+            });
+            all.push((comparison, track));
+        }
+        Self(all)
+    }
+
+    /// The verdict on the state of a keyspace in `source`, and the last writes that a restore must add to it.
+    pub(super) fn judge(&self, source: &Manifest, keyspace: &str) -> (Verdict, Option<&Keyspace>) {
+        let logged = self
+            .0
+            .iter()
+            .filter(|(it, _)| it.verdict != Verdict::NotLogged);
+        let valid = logged
+            .clone()
+            .filter(|(it, _)| it.holds_for(source, keyspace));
+
+        match valid.min_by_key(|(it, track)| (it.verdict, track.is_none())) {
+            Some((comparison, track)) => (comparison.verdict, track.as_ref()),
+            None if logged.count() == 0 => (Verdict::NotLogged, None),
+            None => (Verdict::LacksWritesBefore, None),
+        }
+    }
+}
