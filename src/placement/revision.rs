@@ -133,6 +133,9 @@ pub struct DroppedKeyspace {
     /// [`Keyspace::first_id`](super::Keyspace::first_id), if it had grown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_id: Option<u32>,
+    /// Whether its access tokens do not work for a later keyspace with its name. Those of a drop below cluster version 12 do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_tokens: bool,
 }
 
 /// A change in the history.

@@ -72,24 +72,19 @@ impl Keyspace {
         }
     }
 
-    /// Describes the options of `next` that only take effect with the upgrade, because they state today's defaults. Without such a line,
-    /// the change would count as none, and an operator could not keep these defaults.
+    /// Describes a `confined` in `next` that only takes effect with the upgrade, because it states today's default. Without such a line,
+    /// the change would count as none, and an operator could not keep a keyspace open.
     pub(super) fn describe_kept_defaults(&self, next: &Self) -> Option<String> {
-        let (before, after) = (self.upgraded(), next.upgraded());
-        let mut options = Vec::new();
-
-        if self.has_replication != next.has_replication && self.has_replication_of(next) {
-            let (old, new) = (before.replication_text(), after.replication_text());
-            options.push(("replicas after the upgrade", old, new));
-        }
-        if self.confined != next.confined && self.is_confined() == next.is_confined() {
-            let [old, new] = [before, after].map(|it| it.is_confined().to_string());
-            options.push(("confined after the upgrade", old, new));
-        }
-
         let has_earlier_defaults = |it: &Self| it.defaults != it.newest_defaults;
         let is_due = has_earlier_defaults(self) || has_earlier_defaults(next);
-        describe(&format!("change keyspace {}", self.name), options).filter(|_| is_due)
+        let is_stated = self.confined != next.confined && self.is_confined() == next.is_confined();
+        if !is_due || !is_stated {
+            return None;
+        }
+
+        let [old, new] = [self, next].map(|it| it.upgraded().is_confined().to_string());
+        let options = [("confined after the upgrade", old, new)];
+        describe(&format!("change keyspace {}", self.name), options)
     }
 }
 
@@ -135,7 +130,8 @@ impl Revision {
 
     /// Completes an upgrade from `before`, and describes what the new defaults change.
     ///
-    /// The strong keyspaces that exist may serve other regions on purpose, so they get `confined = false`.
+    /// The strong keyspaces that exist may serve other regions on purpose, so they get `confined = false`. And an upgrade moves no data,
+    /// so a keyspace that would get more replicas keeps its number, until the operator removes that line.
     pub(super) fn adopt_defaults(&mut self, before: &Self) -> Vec<String> {
         // Each revision was parsed when it was made or read.
         let Ok(topology) = before.topology() else {
@@ -144,37 +140,37 @@ impl Revision {
 
         let mut lines = Vec::new();
         for old in &topology.keyspaces {
+            let name = &old.name;
             let mut new = old.upgraded();
             new.take_defaults_of(self.cluster_version);
-            let mut confinement = (old.is_confined(), new.is_confined());
 
-            if old.is_strong && !old.is_confined() && new.is_confined() {
-                self.state_as_open(&old.name);
-                // By this line, `sterna topology apply` notices that an older file would undo the exception.
-                confinement = (true, false);
+            if new.replication > old.replication {
+                let count = old.replication;
+                self.state_option(name, "replication", &i64::from(count).into());
+                lines.push(format!(
+                    "keep `replication = {count}` in keyspace {name}: apply the topology without that line to get three replicas in each \
+                     region that has three nodes"
+                ));
             }
 
-            let (was, is) = confinement;
-            lines.extend(describe(
-                &format!("change keyspace {}", old.name),
-                [
-                    (
-                        "replicas in each region",
-                        old.replication_text(),
-                        new.replication_text(),
-                    ),
-                    ("confined", was.to_string(), is.to_string()),
-                ],
-            ));
+            let (mut was, mut is) = (old.is_confined(), new.is_confined());
+            if old.is_strong && !was && is {
+                self.state_option(name, "confined", &false.into());
+                // By this line, `sterna topology apply` notices that an older file would undo the exception.
+                (was, is) = (true, false);
+            }
+
+            let options = [("confined", was.to_string(), is.to_string())];
+            lines.extend(describe(&format!("change keyspace {name}"), options));
         }
         lines
     }
 
-    /// Writes `confined = false`, also into the text to which an abort would return.
-    fn state_as_open(&mut self, keyspace: &str) {
+    /// Writes an option of a keyspace, also into the text to which an abort would return.
+    fn state_option(&mut self, keyspace: &str, option: &str, value: &toml_edit::Value) {
         for text in std::iter::once(&mut self.text).chain(&mut self.unfinished) {
             if let Ok(mut document) = Document::parse(text) {
-                document.set(keyspace, "confined", Some(false.into()));
+                document.set(keyspace, option, Some(value.clone()));
                 *text = document.to_string();
             }
         }

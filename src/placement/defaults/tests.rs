@@ -70,13 +70,16 @@ fn each_region_with_three_nodes_gets_three_replicas() {
 }
 
 #[test]
-fn an_existing_cluster_keeps_its_placement_until_the_upgrade_is_finished() {
+fn an_existing_cluster_keeps_its_placement_until_it_applies_its_file_after_the_upgrade() {
     let old = cluster(EARLIER, &[3, 1, 4], "");
     assert_eq!(replicas(&old), [1, 1, 1]);
 
     let upgraded = upgrade(&old);
-    assert_eq!(replicas(&upgraded), [3, 1, 3]);
-    assert!(last_changes(&upgraded).ends_with("people: replicas in each region 1 -> 1-3"));
+    assert_eq!(replicas(&upgraded), [1, 1, 1]);
+    assert!(last_changes(&upgraded).contains("keep `replication = 1` in keyspace people"));
+
+    let applied = change(&upgraded, &old.text).unwrap();
+    assert_eq!(replicas(&applied), [3, 1, 3]);
 }
 
 #[test]
@@ -139,7 +142,7 @@ fn an_abort_after_the_upgrade_keeps_the_exception() {
 }
 
 #[test]
-fn an_operator_can_state_both_options_before_the_upgrade() {
+fn an_operator_can_state_confinement_before_the_upgrade() {
     let regions = "regions = ['us', 'eu']";
     let old = cluster(EARLIER, &[3, 1], regions);
     let with =
@@ -147,7 +150,6 @@ fn an_operator_can_state_both_options_before_the_upgrade() {
 
     assert!(is_confined(&with("confined = true")));
     assert!(!is_confined(&upgrade(&with("confined = false"))));
-    assert_eq!(replicas(&upgrade(&with("replication = 1"))), [1, 1, 0]);
 }
 
 #[test]

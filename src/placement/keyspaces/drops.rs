@@ -182,6 +182,7 @@ impl Revision {
                 merge: old.kind(),
                 generation,
                 first_id,
+                ends_tokens: Feature::TokenKeyspaceIds.is_in(self.cluster_version),
             };
             dropped.insert(old.name.clone(), record);
         }
@@ -213,11 +214,8 @@ impl Revision {
 
     /// Keeps each token with the keyspace for which it was made, when a change gives that name to another one, or back.
     pub(crate) fn bind_tokens(&self, tokens: &mut BTreeMap<String, AccessToken>, next: &Topology) {
-        if !Feature::TokenKeyspaceIds.is_in(self.cluster_version) {
-            return;
-        }
-
-        for (keyspace, last) in self.reused_names(next) {
+        let reused = self.reused_names(next);
+        for (keyspace, last) in reused.filter(|(_, last)| last.ends_tokens) {
             let name = &keyspace.name;
             for token in tokens.values_mut() {
                 if token.keyspaces().all(|it| it != name) {

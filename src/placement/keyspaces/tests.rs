@@ -311,7 +311,7 @@ fn a_file_from_before_a_growth_undoes_a_drop_and_tokens_outlast_both() {
 }
 
 #[test]
-fn tokens_of_version_11_keep_what_they_have_and_get_no_later_keyspace() {
+fn tokens_of_version_11_keep_what_they_have_until_a_drop_after_the_upgrade() {
     let old = with_token(&cluster().with_version(11), "app", "cache").unwrap();
     let reused = recreated(&old);
     let json = serde_json::to_string(&reused).unwrap();
@@ -323,7 +323,9 @@ fn tokens_of_version_11_keep_what_they_have_and_get_no_later_keyspace() {
 
     let dropped = command(&old, "cache", KeyspaceChange::Drop).unwrap();
     let created = command(&dropped.raise(12, at(0)), "cache", create(json!({})));
-    assert_eq!(users(&created.unwrap()), "");
+    assert_eq!(users(&created.unwrap()), "app");
+
+    assert_eq!(users(&recreated(&old.raise(12, at(0)))), "");
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Checks that each node has the disk space for a change: for its part of a growth's copy, for the replicas that an upgrade adds, or
-//! for higher limits of free space.
+//! Checks that each node has the disk space for a change: for its part of a growth's copy, or for higher limits of free space.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +6,7 @@ use futures_util::future::join_all;
 use indicatif::DecimalBytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::{Duration, KeyspaceId, NodeId};
-use sterna_placement::{ChangeError, Placement, Revision, Topology, layout};
+use sterna_placement::{ChangeError, Revision, Topology, layout};
 
 use crate::api::NodeHandle;
 
@@ -75,7 +74,19 @@ pub(crate) async fn check_space_for_growth<N: NodeHandle>(
         return Ok(());
     };
 
-    let reports = measure(console, &topology, growth.source).await;
+    let question = &Question::DiskSpace(growth.source);
+    let answers = topology.nodes().map(|node| async move {
+        // A quick question comes first, so that a silent node does not cost the longer timeout.
+        let probe = Question::Report { after_ms: u64::MAX };
+        ask::<N, Report>(console, node.id, &probe, ANSWER_TIMEOUT)
+            .await
+            .ok()?;
+
+        let answer = ask(console, node.id, question, MEASURE_TIMEOUT).await;
+        Some((node.id, answer.ok()?.value))
+    });
+    let reports = join_all(answers).await.into_iter().flatten().collect();
+
     let shortages = shortages(growing, &topology, &reports);
     if shortages.is_empty() {
         return Ok(());
@@ -89,108 +100,13 @@ pub(crate) async fn check_space_for_growth<N: NodeHandle>(
     )))
 }
 
-/// Refuses to finish an upgrade if the replicas that it adds would take a node below `disk_low_bytes`, or would disturb a growth.
-pub(crate) async fn check_space_for_upgrade<N: NodeHandle>(
-    console: &Console<N>,
-    cluster_version: u16,
-) -> Result<(), ChangeError> {
-    let present = console.api.node.topology();
-    let next = present.upgraded().at_version(cluster_version);
-
-    let (mut needs, mut free, mut names) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-    for (old, new) in present.keyspaces.iter().zip(&next.keyspaces) {
-        if old.has_replication_of(new) {
-            continue;
-        }
-        if present
-            .growth
-            .as_ref()
-            .is_some_and(|(it, _)| it.source == old.id)
-        {
-            return Err(ChangeError::Impossible(format!(
-                "the upgrade adds replicas to keyspace `{}`, which is growing: try again when that is complete",
-                old.name
-            )));
-        }
-
-        let reports = measure(console, &present, old.id).await;
-        add_new_replicas(&mut needs, [&present, &next], old.id, &reports);
-        free.extend(reports);
-        names.push(old.name.as_str());
-    }
-
-    let shortages = describe_shortages(&present, &needs, &free);
-    if shortages.is_empty() {
-        return Ok(());
-    }
-    Err(ChangeError::Impossible(format!(
-        "the upgrade gives {} three replicas in each region that has three nodes, and that would leave less free disk space than \
-         `disk_low_bytes` = {}: {}. Free some space, enlarge these disks, or keep one replica with `sterna keyspace set NAME --replication 1`",
-        names.join(", "),
-        DecimalBytes(present.limits.disk_low_bytes),
-        shortages.join("; ")
-    )))
-}
-
-/// Asks all nodes how much space a keyspace takes.
-async fn measure<N: NodeHandle>(
-    console: &Console<N>,
-    topology: &Topology,
-    keyspace: KeyspaceId,
-) -> BTreeMap<NodeId, DiskReport> {
-    let question = &Question::DiskSpace(keyspace);
-    let answers = topology.nodes().map(|node| async move {
-        // A quick question comes first, so that a silent node does not cost the longer timeout.
-        let probe = Question::Report { after_ms: u64::MAX };
-        ask::<N, Report>(console, node.id, &probe, ANSWER_TIMEOUT)
-            .await
-            .ok()?;
-
-        let answer = ask(console, node.id, question, MEASURE_TIMEOUT).await;
-        Some((node.id, answer.ok()?.value))
-    });
-    join_all(answers).await.into_iter().flatten().collect()
-}
-
-/// Adds to each node's needs the size of the replicas of a keyspace that it has only in the second topology.
-fn add_new_replicas(
-    needs: &mut BTreeMap<NodeId, u64>,
-    topologies: [&Topology; 2],
-    keyspace: KeyspaceId,
-    reports: &BTreeMap<NodeId, DiskReport>,
-) {
-    let [before, after] = topologies.map(Placement::new);
-    for &node in after.nodes().keys() {
-        let own = after.partitions_of(node).iter();
-        let new =
-            own.filter(|it| it.keyspace == keyspace && !before.partitions_of(node).contains(it));
-
-        for partition in new {
-            let sizes = reports
-                .values()
-                .filter_map(|it| it.replica_bytes.get(&partition.number()));
-            let needed = needs.entry(node).or_default();
-            *needed = needed.saturating_add(*sizes.max().unwrap_or(&0));
-        }
-    }
-}
-
-/// Describes each node that lacks space for a growth.
+/// Describes each node that lacks space.
 fn shortages(
     growing: &Revision,
     topology: &Topology,
     reports: &BTreeMap<NodeId, DiskReport>,
 ) -> Vec<String> {
     let needs = needed_bytes(growing, topology, reports).unwrap_or_default();
-    describe_shortages(topology, &needs, reports)
-}
-
-/// Describes each node that has less space than it needs.
-fn describe_shortages(
-    topology: &Topology,
-    needs: &BTreeMap<NodeId, u64>,
-    reports: &BTreeMap<NodeId, DiskReport>,
-) -> Vec<String> {
     let described = topology.nodes().filter_map(|node| {
         let needed = *needs.get(&node.id)?;
         let free = reports.get(&node.id)?.free_bytes?;

@@ -45,9 +45,7 @@ pub(crate) use access::access;
 pub(crate) use adoption::{await_adoption, await_confirmation};
 pub use credentials::LastUses;
 pub(crate) use credentials::{last_uses, node_covered_by};
-pub(crate) use disk_space::{
-    check_space_for_growth, check_space_for_limits, check_space_for_upgrade,
-};
+pub(crate) use disk_space::{check_space_for_growth, check_space_for_limits};
 pub(crate) use erasure::erase;
 pub(crate) use files::FILES;
 pub use flow::{Flow, KeyspaceFlow, Progress, Trend};

@@ -67,7 +67,7 @@ async fn a_large_region_that_begins_without_the_small_one_outlives_a_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_upgrade_adds_replicas_where_there_are_three_nodes() {
+async fn the_upgrade_says_how_to_get_three_replicas_where_there_are_three_nodes() {
     let text = with_default_replication(&topology("uneven", &UNEVEN));
     let mut cluster = launch_at_version_11(&text).await;
     write_keys(&cluster).await;
@@ -81,32 +81,18 @@ async fn the_upgrade_adds_replicas_where_there_are_three_nodes() {
     assert_eq!(replicas(&cluster, &US), 4);
 
     let printed = cluster.succeed("us-1", "upgrade finish");
-    assert_has(&printed, &["default: replicas in each region 1 -> 1-3"]);
+    assert_has(&printed, &["keep `replication = 1` in keyspace default"]);
+    cluster.retry("us-1", "verify").await;
+    assert_eq!(replicas(&cluster, &US), 4);
+
+    let printed = cluster.succeed("us-1", "topology apply topology.toml");
+    assert_has(&printed, &["replicas in each region 1 -> 1-3"]);
 
     // `verify` counts the replicas, and a write shows that they vote.
     cluster.retry("us-1", "verify").await;
     cluster.kill(&["eu-1"]);
     write_keys(&cluster).await;
     assert_outlives_a_disk(&mut cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_upgrade_adds_no_replicas_without_room() {
-    let text = with_default_replication(&topology("full", &UNEVEN));
-    let cluster = launch_at_version_11(&text).await;
-    write_keys(&cluster).await;
-
-    let limit = "[limits]\ndisk_low_bytes = \"1000TB\"\n";
-    cluster.write("low.toml", text.replace("[limits]\n", limit));
-    cluster.succeed("us-1", "topology apply low.toml --yes");
-
-    let refusal = cluster.expect(2, "us-1", "upgrade finish");
-    assert_has(&refusal, &["needs about", "--replication 1"]);
-    assert_eq!(cluster.cluster_version("us-1").await, 11);
-
-    cluster.succeed("us-1", "keyspace set default --replication 1");
-    cluster.succeed("us-1", "upgrade finish");
-    assert_eq!(replicas(&cluster, &US), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]

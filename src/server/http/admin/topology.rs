@@ -12,9 +12,7 @@ use sterna_placement::{ChangeEntry, DroppedKeyspace, Keyspace, Revision, Topolog
 use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
-use crate::console::{
-    await_adoption, await_confirmation, check_space_for_limits, check_space_for_upgrade,
-};
+use crate::console::{await_adoption, await_confirmation, check_space_for_limits};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
@@ -192,13 +190,6 @@ pub(crate) async fn change<N: NodeHandle>(
         && let Ok(next) = Topology::parse("topology", text)
     {
         let checked = check_space_for_limits(&http.console, &next).await;
-        checked.map_err(TopologyChangeError::from)?;
-    }
-    if let MetadataChange::Raise {
-        cluster_version, ..
-    } = what
-    {
-        let checked = check_space_for_upgrade(&http.console, cluster_version).await;
         checked.map_err(TopologyChangeError::from)?;
     }
 
