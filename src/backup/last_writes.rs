@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use serde_json::value::RawValue;
 use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Error};
 use sterna_core::{Feature, VersionVector};
-use sterna_transfer::feed::{find_keyspace, nodes};
+use sterna_transfer::feed::{RecordText, find_keyspace, nodes};
+use sterna_wire::RawJson;
 use sterna_wire::feed::{
     BulkDeletion, DeletionState, KeyspacePosition, LastWrites, decode_position,
 };
@@ -94,7 +95,18 @@ pub(super) struct SavedState {
 }
 
 /// The answer to a [`Question`]. Its records stay raw JSON, like those of a page.
-pub(super) type Answer = LastWrites<Box<RawValue>>;
+pub(super) type Answer = LastWrites<RecordText>;
+
+fn parse_answer(body: &[u8]) -> serde_json::Result<Answer> {
+    let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
+    let (answer, raw) = RawJson::parse_as::<LastWrites<IgnoredAny>>(text)?;
+
+    Ok(Answer {
+        state: answer.state,
+        needs: answer.needs,
+        items: RecordText::items_of(raw),
+    })
+}
 
 /// All comparisons for one deletion, each with the track of its last writes.
 pub(super) struct Comparisons(Vec<(Comparison, Option<Keyspace>)>);
@@ -201,7 +213,8 @@ impl Question {
 
         // The node chooses the consistency level, because it may have to ask other regions.
         let client = client.clone().with_consistency(None);
-        Ok(client.post_json(&path, &body).await?.body)
+        let reply = client.fetch_json(&path, Some(&body), parse_answer).await;
+        Ok(reply.map_err(|failure| failure.error)?.body)
     }
 }
 
@@ -237,7 +250,7 @@ impl Comparison {
         question: &Question,
         answer: Answer,
         mut states: impl Iterator<Item = impl Borrow<SavedState>>,
-    ) -> Vec<Box<RawValue>> {
+    ) -> Vec<RecordText> {
         let partition = question.deletion.partition;
         let mut verdict = match answer.state {
             DeletionState::Arriving => return Vec::new(),

@@ -64,6 +64,15 @@ pub struct Page {
 pub struct RecordText(Box<str>);
 
 impl RecordText {
+    /// The records in the member `items` of an answer.
+    pub fn items_of(answer: RawJson<'_>) -> Vec<Self> {
+        let records = answer
+            .member("items")
+            .into_iter()
+            .flat_map(RawJson::elements);
+        records.map(|it| Self(it.get().into())).collect()
+    }
+
     /// The text.
     pub fn get(&self) -> &str {
         &self.0
@@ -75,9 +84,8 @@ impl Page {
         let text = str::from_utf8(body).map_err(serde_json::Error::custom)?;
         let (page, raw) = RawJson::parse_as::<Self>(text)?;
 
-        let records = raw.member("items").into_iter().flat_map(RawJson::elements);
         Ok(Self {
-            items: records.map(|it| RecordText(it.get().into())).collect(),
+            items: RecordText::items_of(raw),
             ..page
         })
     }
