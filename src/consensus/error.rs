@@ -7,7 +7,7 @@ use crate::{LogIndex, ReplicaId, Term};
 
 /// A message or a saved state that no correct replica produces. The log is unchanged.
 ///
-/// Stop the replica after [`Error::Diverged`] and [`Error::Damaged`]: its data is wrong.
+/// Stop the replica after [`Error::Diverged`] and [`Error::Damaged`]: its data is wrong, or lacks what it has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The leader's log contradicts an entry that is committed here: one of the two replicas has lost data.

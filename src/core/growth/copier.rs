@@ -214,7 +214,9 @@ impl Copier {
     }
 
     fn on_page(&mut self, data: GrowthData) -> Option<Step> {
-        const LOST: Step = Step::Abort("a partition has lost data during the copy");
+        const LOST: Step = Step::Abort(
+            "a partition has lost data during the copy, or all its replicas have restarted while another region was away",
+        );
         let GrowthData::Page(Some(mut page)) = data else {
             let position = self.position();
             return (self.lacked.replace(position.clone()) == Some(position)).then_some(LOST);

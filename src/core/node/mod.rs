@@ -583,7 +583,7 @@ impl Node {
         match message {
             Message::Hello(hello) => self.on_hello(clocks, from, hello, Recollection::default()),
             Message::Greeting(hello, recollection) => {
-                self.on_hello(clocks, from, hello, *recollection)
+                self.on_hello(clocks, from, hello, *recollection);
             }
             Message::Consensus(ConsensusMessages { clock, messages }) => {
                 let layout = &self.context.config.layout;

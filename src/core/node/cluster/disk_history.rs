@@ -57,6 +57,11 @@ impl DiskHistory {
         self.disk.is_some_and(|it| self.is_refuted(it))
     }
 
+    /// Whether this disk was an old copy, and a node of another region has found that.
+    pub(crate) fn is_refuted_from_afar(&self) -> bool {
+        self.refutation.is_some_and(|it| it.is_from_afar)
+    }
+
     /// Notes that a run with a random number begins, on a log that has this end. Store the history before the node starts: a run that
     /// neighbours have heard of, and that the disk lacks, makes it an old copy.
     pub fn begin_run(&mut self, disk: DiskId, run: u64, log_end: u64) {

@@ -14,7 +14,7 @@ use crate::node::cluster::{
     DiskDelay, DiskHistory, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of,
     replica_id,
 };
-use crate::node::protocol::{ClockReading, DiskSpace, Hello, NodeReport, ProcessId};
+use crate::node::protocol::{ClockReading, DiskSpace, Hello, NodeReport, ProcessId, Recollection};
 use crate::node::timing::{FAR_NODE_TIMEOUT, NODE_TIMEOUT, UNHEARD_LIFE};
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -132,8 +132,8 @@ pub(crate) struct Neighbour {
     pub(super) deaf_at: Option<Time>,
     /// Its last report. `None` until its first one, and below cluster version 8.
     pub(super) report: Option<Box<NodeReport>>,
-    /// See [`Recollection::numbering_in_doubt`](crate::node::Recollection::numbering_in_doubt).
-    pub(super) numbering_in_doubt: BTreeSet<PartitionId>,
+    /// What came with its last greeting.
+    pub(super) recollection: Recollection,
 }
 
 /// The state of a node that its replicas may read.

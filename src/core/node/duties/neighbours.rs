@@ -290,7 +290,7 @@ impl Node {
             heard_at: clocks.time,
             deaf_at: None,
             report: None,
-            numbering_in_doubt: recollection.numbering_in_doubt,
+            recollection,
         };
         if let Some(known) = self.context.neighbours.get_mut(&from)
             && known.hello.disk == neighbour.hello.disk

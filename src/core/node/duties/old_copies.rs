@@ -9,6 +9,7 @@ use sterna_consensus::Body;
 use crate::node::Node;
 use crate::node::cluster::{DiskHistory, GroupTuning, Refutation};
 use crate::node::protocol::{ClockReading, Hello, Recollection, Report};
+use crate::node::replica::Replica;
 use crate::{Feature, NodeId, PartitionId};
 
 impl Node {
@@ -40,7 +41,8 @@ impl Node {
         Recollection {
             position: position.filter(|_| has_compared),
             of_receiver: context.history.of_neighbour(to),
-            numbering_in_doubt: in_doubt.map(|it| it.partition()).collect(),
+            is_refuted_from_afar: context.history.is_refuted_from_afar(),
+            numbering_in_doubt: in_doubt.map(Replica::partition).collect(),
         }
     }
 

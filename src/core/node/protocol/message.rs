@@ -170,6 +170,8 @@ pub struct Recollection {
     pub of_receiver: Vec<(DiskId, DiskPosition)>,
     /// The partitions of which the sender does not know yet that their next change numbers are unused.
     pub numbering_in_doubt: BTreeSet<PartitionId>,
+    /// Whether the sender's disk was an old copy, and only a node of another region has known that.
+    pub is_refuted_from_afar: bool,
 }
 
 /// A part of the snapshot of a partition.

@@ -309,7 +309,7 @@ impl Replica {
     /// A follower is sure of the numbering once its leader is: any later leader has the entries that have made it so.
     fn follow_numbering(&mut self, context: &Context) {
         let leader = self.leader().and_then(|it| context.neighbours.get(&it));
-        if leader.is_some_and(|it| !it.numbering_in_doubt.contains(&self.partition)) {
+        if leader.is_some_and(|it| !it.recollection.numbering_in_doubt.contains(&self.partition)) {
             self.is_numbering_in_doubt = false;
         }
     }

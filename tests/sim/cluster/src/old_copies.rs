@@ -47,8 +47,8 @@ pub(crate) const MUTANTS: Mutants = Mutants {
         rule(
             "a region whose disks are all refuted recovers by itself",
             "replica/group/members.rs",
-            "if !refutation.is_from_afar ||",
-            "if refutation.is_from_afar ||",
+            "&& others.all(is_restored)",
+            "&& others.all(is_restored) && context.ticks == 0",
         ),
     ],
 };

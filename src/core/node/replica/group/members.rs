@@ -158,30 +158,21 @@ impl Replica {
         self.remaining_voters(now, context).is_some()
     }
 
-    /// Whether all voters of a regional group run on old copies of their disks, and it was another region that knew this one's better.
+    /// Whether all nodes of a regional group's region run on old copies of their disks, which only other regions have known.
     ///
     /// The whole region was restored then. It would have gone on by itself, with a new incarnation, if its disks had not had to give up
     /// their votes in a strong keyspace. So its groups recover without an operator.
-    fn is_region_restored(&self, now: Time, context: &Context) -> bool {
+    fn is_region_restored(&self, context: &Context) -> bool {
         let layout = &context.config.layout;
-        let (Some(raft), Some(refutation)) = (&self.raft, context.history.refutation) else {
-            return false;
+        let is_restored = |node| {
+            let neighbour = context.neighbours.get(&node);
+            neighbour.is_some_and(|it| it.recollection.is_refuted_from_afar)
         };
-        if !refutation.is_from_afar || layout.is_strong(self.partition.keyspace) {
-            return false;
-        }
+        let mut others = layout.neighbours().filter(|it| !layout.out.contains(it));
 
-        let is_old_copy = |voter: &ReplicaId| match node_of(*voter) {
-            node if node == layout.me => *voter == replica_id(node, refutation.disk),
-            node => {
-                let report = context.report_of(node);
-                let log_end = report.and_then(|it| it.log_ends.get(&self.partition));
-                log_end.is_some_and(|it| it.index > 0)
-            }
-        };
-        let remaining = self.remaining_voters(now, context);
-        remaining.is_some_and(|it| it.is_empty())
-            && raft.membership().voters.iter().all(is_old_copy)
+        context.history.is_refuted_from_afar()
+            && !layout.is_strong(self.partition.keyspace)
+            && others.all(is_restored)
     }
 
     /// The end of the log, if this replica has long been without a leader. The log cannot change until it has one.
@@ -220,8 +211,7 @@ impl Replica {
         let config = &step.context.config;
         let me = replica_id(config.layout.me, config.disk);
         let Some(raft) = &self.raft else { return };
-        let is_allowed = config.recovers_without_quorum
-            || self.is_region_restored(step.clocks.time, step.context);
+        let is_allowed = config.recovers_without_quorum || self.is_region_restored(step.context);
         if !is_allowed
             || self.lacks_state()
             || self.best_survivor(step.clocks.time, step.context) != Some(me)

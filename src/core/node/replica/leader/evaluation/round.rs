@@ -361,7 +361,7 @@ impl OpenRound {
 
             match result {
                 Evaluated::Done(outcome) => {
-                    replies.push(LoggedReply::new(attempt.id(), Some(outcome)))
+                    replies.push(LoggedReply::new(attempt.id(), Some(outcome)));
                 }
                 // The reply holds only after the last slice, which a later leader would not write.
                 Evaluated::Removing(_) => replies.push(LoggedReply::new(attempt.id(), None)),

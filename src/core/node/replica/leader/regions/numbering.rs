@@ -4,7 +4,8 @@
 //! is sure as soon as its leader is. A leader that is in doubt thus shows that all voters have restarted. It makes no change until all
 //! other regions have confirmed its numbers. If one of them is silent, it begins a new incarnation instead.
 //!
-//! An incarnation stays in all version vectors, and ends the shards of streams. So the leader begins one only when a change waits.
+//! An incarnation stays in all version vectors, ends the shards of streams, and aborts a growth or the fill of a table. So the leader
+//! begins one only when a change waits. Any Redis command counts as one, because even a read may delete an expired key.
 
 use crate::node::replica::leader::Leading;
 use crate::node::services::StepContext;
