@@ -12,6 +12,7 @@ use crate::ancestry::Ancestry;
 
 /// What a node says about itself on each connection: first of all, and again whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Greeting {
     pub(super) sender: NodeId,
     pub(super) lineage: Lineage,

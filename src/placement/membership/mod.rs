@@ -48,6 +48,7 @@ pub struct StoredMembership {
 
 /// How a node was started.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct MembershipConfig {
     /// The node.
     pub me: Member,

@@ -68,6 +68,7 @@ pub(super) enum Fault {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Keyspace {
     partitions: Vec<Mutex<Partition>>,
     drawn: AtomicU64,

@@ -25,6 +25,7 @@ pub(super) enum Origin {
 
 /// A data directory, with the options of its node.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Disk {
     pub(super) origin: Option<Origin>,
     /// `cluster.json`, which an earlier release does not write.
