@@ -202,10 +202,20 @@ impl Regions {
     pub(super) fn evaluate(
         &mut self,
         id: RegionId,
-        commands: Vec<Words>,
+        mut commands: Vec<Words>,
         kind: Kind,
         delay: u64,
     ) -> SimResult {
+        // The evaluator leaves a flush that follows a write to the next round, together with the rest of its pipeline.
+        let is_flush = |command: &Words| command.first().is_some_and(|name| name == "FLUSHALL");
+        if kind == Kind::Pipeline
+            && let Some(index @ 1..) = commands.iter().rposition(is_flush)
+        {
+            let rest = commands.split_off(index);
+            self.evaluate(id, commands, kind, 0)?;
+            commands = rest;
+        }
+
         // The evaluator knows the writes of its own rounds, but nothing else that is not applied. Cleanups do not matter to it.
         let is_known = self.leader(id)?.changed.is_some();
         let mut log = self.network.region(id)?.log.iter();
@@ -258,6 +268,8 @@ impl Regions {
             return self.evaluate(id, commands, kind, delay);
         };
         let reply = client::reply(evaluation.results)?;
+        let seen = client::seen(&commands, kind, &reply);
+        let seen = seen.map_err(|why| format!("{why} after {commands:?} as a {kind:?}"))?;
         let proposed = Proposed {
             number,
             began,
@@ -270,7 +282,7 @@ impl Regions {
                 BTreeMap::new()
             },
             writes: evaluation.writes,
-            seen: client::seen(&commands, kind, &reply)?,
+            seen,
             commands,
             kind,
             reply,

@@ -333,8 +333,8 @@ impl Partition {
             let stored = Stored(self.id, region);
             let mut left = stored.names(ColumnFamily::Meta)?;
             left.retain(|name| !matches!(name.first(), Some(b'P' | b'L' | b'A')));
-            // The mandate and the length of the redo log stay.
-            left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm' | b'r']));
+            // The mandate, the length of the redo log and the marks of the drops stay.
+            left.retain(|name| !matches!(name[..], [b'N', _, _, _, _, _, _, b'm' | b'r' | b'd']));
             // So do the counters of staging.
             if region.machine.state().staging.bytes() == 0 {
                 left.retain(|name| !matches!(name[..], [b'Z', _, _, _, _, _, _, b'W']));
