@@ -47,6 +47,12 @@ impl Document {
         }
     }
 
+    /// Whether the entry of a keyspace states an option.
+    pub(super) fn has(&self, keyspace: &str, option: &str) -> bool {
+        let table = self.index(keyspace).and_then(|it| self.keyspaces.get(it));
+        table.is_some_and(|it| it.contains_key(option))
+    }
+
     /// Sets an option of a keyspace, or removes it.
     pub(super) fn set(&mut self, keyspace: &str, option: &str, value: Option<Value>) {
         let table = self

@@ -213,10 +213,9 @@ impl Versions {
 
         // The first line of the entry is the upgrade itself. The others say which defaults have changed.
         let history = current(client).await?.history;
-        let entry = history.iter().rfind(|it| {
-            let first = it.changes.first();
-            it.epoch > epoch && first.is_some_and(|line| line.starts_with("finish the upgrade"))
-        });
+        let entry = history
+            .iter()
+            .rfind(|it| it.epoch > epoch && it.is_upgrade());
         for line in entry.iter().flat_map(|it| it.changes.iter().skip(1)) {
             writeln!(out, "{line}")?;
         }

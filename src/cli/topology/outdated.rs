@@ -155,7 +155,7 @@ pub(super) fn undone(
             .iter()
             .filter(|(.., it)| it.subject == effect.subject);
         let (entry, line, _) = earlier.clone().next()?;
-        let is_certain = epoch.is_some() || entry.is_by_command();
+        let is_certain = epoch.is_some() || entry.is_by_command() || entry.is_upgrade();
         let goes_back = earlier.any(|(.., it)| {
             it.states
                 .zip(effect.states)

@@ -118,8 +118,8 @@ impl Revision {
     /// replicas by the newest defaults from the start.
     #[must_use]
     pub fn for_empty_node(&self, file: &Topology) -> Self {
-        let has_all_defaults = |version: u16| file.clone().at_version(version) == *file;
-        if has_all_defaults(self.cluster_version) {
+        let newest = file.upgraded();
+        if newest.clone().at_version(self.cluster_version) == newest {
             return self.clone();
         }
 
@@ -166,10 +166,12 @@ impl Revision {
         lines
     }
 
-    /// Writes an option of a keyspace, also into the text to which an abort would return.
+    /// Writes an option of a keyspace, also into the text to which an abort would return, unless that has its own.
     fn state_option(&mut self, keyspace: &str, option: &str, value: &toml_edit::Value) {
         for text in std::iter::once(&mut self.text).chain(&mut self.unfinished) {
-            if let Ok(mut document) = Document::parse(text) {
+            if let Ok(mut document) = Document::parse(text)
+                && !document.has(keyspace, option)
+            {
                 document.set(keyspace, option, Some(value.clone()));
                 *text = document.to_string();
             }

@@ -6,7 +6,7 @@ use serde_json::json;
 use sterna_core::{CLUSTER_VERSION, NodeId, RegionId};
 
 use crate::tests::{at, change};
-use crate::{KeyspaceChange, Revision, Topology, keyspace_options, with_kept_defaults};
+use crate::{KeyspaceChange, Revision, keyspace_options, with_kept_defaults};
 
 /// The last version with the earlier defaults.
 const EARLIER: u16 = 11;
@@ -139,6 +139,14 @@ fn an_abort_after_the_upgrade_keeps_the_exception() {
 
     let aborted = change(&upgraded, &upgraded.unfinished[0]).unwrap();
     assert!(!is_confined(&aborted));
+
+    let stated = cluster(
+        EARLIER,
+        &[1, 1],
+        &format!("{STRONG_IN_EU}\nconfined = true"),
+    );
+    let upgraded = upgrade(&change(&stated, &text(&[1, 1, 1], STRONG_IN_EU)).unwrap());
+    assert!(upgraded.unfinished[0].contains("confined = true"));
 }
 
 #[test]
@@ -174,11 +182,9 @@ fn a_strong_keyspace_is_confined_only_if_its_creator_has_named_regions() {
 fn a_region_that_begins_alone_has_the_defaults_of_its_file() {
     for (sizes, options, wanted) in [([3, 1], "", 12), ([1, 1], IN_EU, 12), ([3, 3], "", 1)] {
         let text = text(&sizes, options);
-        let file = Topology::parse("file", &text).unwrap();
+        let first = Revision::first("file", &text).unwrap();
 
-        let first = Revision::first("file", &text)
-            .unwrap()
-            .for_empty_node(&file);
+        let first = first.for_empty_node(&first.topology().unwrap());
         assert_eq!(first.cluster_version, wanted, "{sizes:?}, {options}");
     }
 }

@@ -44,6 +44,12 @@ impl ChangeEntry {
     pub fn is_by_command(&self) -> bool {
         self.by.ends_with(BY_COMMAND) || self.by.ends_with(BY_CAP_COMMAND)
     }
+
+    /// Whether the change has finished an upgrade, and so may have written options that the operators' files lack.
+    pub fn is_upgrade(&self) -> bool {
+        let first = self.changes.first();
+        first.is_some_and(|line| line.starts_with("finish the upgrade"))
+    }
 }
 
 /// The options `generation` and `first_id`, which the cluster sets.

@@ -66,13 +66,15 @@ pub(super) fn decide(
         |it: &&Keyspace| lineage.written.contains(&it.id) && it.regions.contains(&region.id);
     // A strong keyspace takes no writes before all nodes have met.
     let mut written = file.keyspaces.iter().filter(is_written);
-    match written.find(|it| !it.is_strong && !is_kept(it, region, cluster)) {
-        None => Joining::WithStore,
-        Some(Keyspace { name, .. }) => Joining::Never(format!(
-            "it has served keyspace `{name}`, which the cluster has dropped, created again, or taken out of region `{}`",
-            region.name
-        )),
+    if written.all(|it| it.is_strong || is_kept(it, region, cluster)) {
+        return Joining::WithStore;
     }
+
+    // Health checks show this text to everybody, so it does not name the keyspace.
+    Joining::Never(format!(
+        "it has served a keyspace that the cluster has dropped, created again, or taken out of region `{}`",
+        region.name
+    ))
 }
 
 /// Whether a region still has most of the nodes that the file gives it. Without them, it elects no leader to receive the topology.

@@ -123,6 +123,10 @@ async fn the_upgrade_confines_all_but_the_strong_keyspaces_that_exist() {
 
     let plan = cluster.succeed("us-1", "topology plan topology.toml");
     assert_has(&plan, &["undoes `change keyspace locks: confined"]);
+    assert_has(
+        &cluster.expect(2, "us-1", "topology apply topology.toml"),
+        &["--yes"],
+    );
 
     // New keyspaces get no exception.
     cluster
