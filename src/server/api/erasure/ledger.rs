@@ -62,7 +62,7 @@ impl<N: NodeHandle> Api<N> {
         Err(Error::new(ErrorKind::Unavailable, message))
     }
 
-    /// A page of the erasures in the keyspaces that the caller may read, or in one of them. It may be empty, and still have a next one.
+    /// A page of the erasures in the keyspaces that the caller may read, or in one of them.
     pub(crate) async fn erasures(
         &self,
         caller: &Caller,
@@ -85,26 +85,28 @@ impl<N: NodeHandle> Api<N> {
         };
         erasures.total = self.count_erasures(is_wanted).await?;
 
-        let after = Element::Field(after.to_owned().into());
-        let page = self.read_ledger(Some(after), limit, PAGE_BYTES).await?;
-        for (id, field) in &page.items {
-            let FieldValue::Value(stored) = field else {
-                continue;
-            };
-            let erasure: Erasure = serde_json::from_slice(&stored.value).map_err(|error| {
-                let message =
-                    format!("cannot read an erasure, so ask a node of the newest release: {error}");
-                Error::new(ErrorKind::Internal, message)
-            })?;
-
-            erasures.next = page
-                .next
-                .as_ref()
-                .map(|_| String::from_utf8_lossy(id).into_owned());
-            erasures
-                .items
-                .extend(Some(erasure).filter(|it| is_wanted(&it.keyspace)));
+        // The cursor is the id of an erasure, which has its time. So it must be one that the caller may see.
+        let mut after = Some(Element::Field(after.to_owned().into()));
+        while after.is_some() && erasures.items.is_empty() {
+            let page = self.read_ledger(after, limit, PAGE_BYTES).await?;
+            for (_, field) in &page.items {
+                let FieldValue::Value(stored) = field else {
+                    continue;
+                };
+                let erasure: Erasure = serde_json::from_slice(&stored.value).map_err(|error| {
+                    let message = format!(
+                        "cannot read an erasure, so ask a node of the newest release: {error}"
+                    );
+                    Error::new(ErrorKind::Internal, message)
+                })?;
+                erasures
+                    .items
+                    .extend(Some(erasure).filter(|it| is_wanted(&it.keyspace)));
+            }
+            after = page.next;
         }
+
+        erasures.next = after.and(erasures.items.last()).map(|it| it.id.clone());
         Ok(erasures)
     }
 
