@@ -14,7 +14,9 @@ use sterna_command::options::NodeArgs;
 use sterna_command::table::{or_dash, write};
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Consistency, Duration, Feature, NodeId, PartitionId, RegionId};
-use sterna_placement::{Keyspace, KeyspaceOptions, MergePolicy, Placement, Topology, units};
+use sterna_placement::{
+    Keyspace, KeyspaceOptions, MergePolicy, Placement, Region, Topology, units,
+};
 use sterna_server::http::DYNAMODB_PATH;
 use sterna_wire::json::KeyspaceList;
 
@@ -432,6 +434,20 @@ async fn follow(
                 "keyspace `{name}` is created, but waits for nodes that cannot be reached: {nodes}. Start them, or remove them from the topology"
             )));
         }
+
+        // A single node that is down serves nobody, but a region that is cut off does.
+        let is_cut_off = |region: &&Region| {
+            let had_keyspace = was.is_some_and(|it| it.regions.contains(&region.id));
+            had_keyspace && region.nodes.iter().all(|it| away.contains(&it.name))
+        };
+        let cut_off = new.regions.iter().filter(is_cut_off);
+        let regions = Vec::from_iter(cut_off.map(|it| it.name.as_str())).join(", ");
+        if is.is_none() && !regions.is_empty() {
+            return Err(CommandError::Negative(format!(
+                "keyspace `{name}` is dropped, but these regions go on serving it until they can be reached: {regions}"
+            )));
+        }
+
         writeln!(
             out,
             "note: these nodes follow when they can be reached again: {nodes}"

@@ -225,6 +225,7 @@ async fn a_restriction_during_a_cut_names_the_regions_that_lack_it() {
         cluster.token(&format!("--name {name} --read"));
     }
     cluster.succeed("us-1", "token revoke early");
+    cluster.succeed("us-1", "keyspace create everywhere");
 
     cluster.succeed("us-1", "link cut ap");
     let confining = cluster
@@ -242,6 +243,9 @@ async fn a_restriction_during_a_cut_names_the_regions_that_lack_it() {
         assert_has(&printed, &["is stored", "region ap (ap-1)"]);
         assert!(!printed.contains("eu-1"), "{line}: {printed}");
     }
+
+    let printed = cluster.expect(1, "us-1", "keyspace drop everywhere --yes");
+    assert_has(&printed, &["is dropped, but", "can be reached: ap"]);
 
     let answer = cluster.http("us-1", "DELETE /v1/tokens/lost", "");
     assert_eq!(answer.status, 202);
