@@ -24,7 +24,7 @@ pub(super) struct Description {
     #[serde(skip)]
     pub(super) keyspace_options: BTreeMap<String, KeyspaceOptions>,
     /// Whether the caller's token lacks keyspaces, which the status therefore leaves out.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) hides_keyspaces: bool,
     /// They have hashes in place of their secrets. `None` if the caller was no administrator.
     pub(super) tokens: Option<BTreeMap<String, AccessToken>>,

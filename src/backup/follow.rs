@@ -371,7 +371,7 @@ async fn catch_up(recorder: &Recorder) -> bool {
     {
         sleep(TICK).await;
     }
-    recorder.complete() >= wanted
+    recorder.complete() >= wanted && !recorder.awaits_last_writes()
 }
 
 /// Reads the manifests after the name `checked`, and returns the last name. `None` if one is of a full backup, or `base` is gone.

@@ -322,6 +322,11 @@ impl Comparisons {
         Self(all)
     }
 
+    /// Whether no backup has asked the cluster. Those of earlier releases and cluster versions could not.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The verdict on the state of a keyspace in `source`, and the last writes that a restore must add to it.
     pub(super) fn judge(&self, source: &Manifest, keyspace: &str) -> (Verdict, Option<&Keyspace>) {
         let logged = self

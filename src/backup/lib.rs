@@ -119,6 +119,9 @@ enum BackupAction {
         dir: PathBuf,
         #[command(flatten)]
         identities: IdentityArgs,
+        /// Accept that old backups are archived, as in Glacier, and check only the others. The newest must not be archived
+        #[arg(long)]
+        skip_archived: bool,
     },
     /// Delete old backups
     ///
@@ -176,9 +179,16 @@ impl BackupArgs {
                 let reader = Reader { store, identities };
                 list(reader, *max_age, cluster_id.as_deref(), out, notes)
             }
-            (Some(BackupAction::Verify { dir, identities }), _) => {
+            (
+                Some(BackupAction::Verify {
+                    dir,
+                    identities,
+                    skip_archived,
+                }),
+                _,
+            ) => {
                 let (store, identities) = (&*open(dir)?, &identities.load()?);
-                verify(Reader { store, identities }, out, notes)
+                verify(Reader { store, identities }, *skip_archived, out, notes)
             }
             (Some(BackupAction::Prune { dir, keep, retired }), _) => {
                 prune(&*open(dir)?, *keep, retired, out, notes)

@@ -19,6 +19,7 @@ use super::store::{Store, unless_archived};
 /// `sterna backup verify`.
 pub(super) fn verify(
     reader: Reader<'_>,
+    skips_archived: bool,
     out: &mut dyn Write,
     notes: &mut dyn Write,
 ) -> Result<Exit> {
@@ -100,8 +101,12 @@ pub(super) fn verify(
             backup.name
         )?;
     }
+
+    let has_newest = names.last().is_some_and(|it| !unchecked.contains(it));
+    let has_all_backups = unchecked.is_empty() || skips_archived && has_newest;
+
     // Whoever gives a secret asks for a check of the content.
-    let is_all_checked = unchecked.is_empty() && (locked.is_none() || reader.identities.is_empty());
+    let is_all_checked = has_all_backups && (locked.is_none() || reader.identities.is_empty());
     Ok(Exit::success_if(
         wrong == 0 && !names.is_empty() && is_all_checked,
     ))

@@ -11,7 +11,7 @@ use super::RestoreArgs;
 use super::point::{self, RestorePoint, RestoreTime};
 use crate::catalog::{Manifest, time_of};
 use crate::deletions::{Deletion, Sighting};
-use crate::last_writes::Verdict;
+use crate::last_writes::{Comparisons, Verdict};
 use crate::reader::Reader;
 use crate::selection::Selection;
 
@@ -173,6 +173,7 @@ pub(super) fn note_latest_deletion(
 /// Says which writes before a deletion the state in `source` lacks, as a reason for the report.
 pub(super) fn lost_writes(
     verdict: Verdict,
+    comparisons: &Comparisons,
     source: &Manifest,
     notes: &mut dyn Write,
 ) -> Result<Option<String>> {
@@ -184,14 +185,18 @@ pub(super) fn lost_writes(
 
     Ok(match verdict {
         Verdict::Complete => None,
-        Verdict::NotLogged => {
+        Verdict::NotLogged if comparisons.is_empty() => {
             writeln!(
                 notes,
-                "note: writes {last_saved} are not restored. The cluster cannot tell whether there were any, because the deletion is \
-                 from before its upgrade or a resharding"
+                "note: writes {last_saved} are not restored. The backups cannot tell whether there were any, because an earlier release \
+                 or cluster version has made them"
             )?;
             None
         }
+        Verdict::NotLogged => Some(format!(
+            "perhaps writes {last_saved}: the cluster could not tell, because it was upgraded or resharded after the deletion, or had \
+             lost the region that made it"
+        )),
         Verdict::Unconfirmed => Some(format!(
             "perhaps writes {last_saved}: the deletion had not ended in all partitions and regions, or the cluster did not answer. If it \
              was in the last minute, repeat the command soon"

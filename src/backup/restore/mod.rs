@@ -298,8 +298,9 @@ impl RestoreArgs {
                 "note: the backup lacks `{name}`, so that comes from backup {}",
                 source.name
             )?;
-            // A follower lacks a keyspace whenever another has read it later.
-            if backup.series.is_none() {
+            // A follower also lacks a keyspace that another follower has read later, and then nothing is missing.
+            let is_gap = source.series.is_none() && !self.allow_gap;
+            if backup.series.is_none() || is_gap {
                 errors.push(format!(
                     "keyspace {name}: its writes after {}",
                     source.ended
@@ -307,12 +308,16 @@ impl RestoreArgs {
             }
         }
 
+        if backup.description.hides_keyspaces && self.only_keyspace(&keys).is_none() {
+            errors.push("the keyspaces that the access token of the follower lacked".to_owned());
+        }
+
         before::note_deletions_under_way(&deletions, &sources, &keys, notes)?;
         let mut last_writes = None;
         let mut flushed_keys = self.flushed_keys;
         if let Some((comparisons, (name, source))) = comparisons.as_ref().zip(sources.first()) {
             let (verdict, track) = comparisons.judge(source, name);
-            errors.extend(before::lost_writes(verdict, source, notes)?);
+            errors.extend(before::lost_writes(verdict, comparisons, source, notes)?);
             last_writes = track;
             flushed_keys = flushed_keys.filter(|_| verdict != Verdict::Complete);
         } else if self.missing && self.at.is_none() {

@@ -97,6 +97,8 @@ pub(crate) struct ObjectCache {
     statement: u64,
     /// The last statement that reloaded a large key. See [`Entry::undone`].
     reloading_statement: u64,
+    /// The statement with which the round has begun. It expires and evicts keys, and belongs to no client.
+    round_statement: u64,
     /// The store has the changes of the rounds up to this number.
     applied: u64,
     /// The keys changed by each round after `applied`.
@@ -143,6 +145,7 @@ impl ObjectCache {
     pub(crate) fn begin_round(&mut self, number: u64, applied: u64, sizes: Sizes) {
         (self.number, self.applied, self.records_read) = (number, applied, 0);
         self.begin_statement();
+        self.round_statement = self.statement;
         self.unapplied = self.unapplied.split_off(&(applied + 1));
         self.memory.entry_bytes_max = sizes.cache_bytes / LARGEST_SHARE;
     }
@@ -158,13 +161,13 @@ impl ObjectCache {
             .is_some_and(|entry| entry.statement == self.statement)
     }
 
-    /// Whether an earlier statement of the current round has written a key of a client that still exists.
+    /// Whether an earlier statement of the current round has written or deleted a key of a client.
     pub(crate) fn has_earlier_writes(&self) -> bool {
         let keys = self.changed.iter();
         let keys = keys.filter(|key| !crate::databases::is_internal(key));
         let mut entries = keys.filter_map(|key| self.entries.get(key));
 
-        entries.any(|it| it.changed_statement < self.statement && it.object.value().is_some())
+        entries.any(|it| (self.round_statement + 1..self.statement).contains(&it.changed_statement))
     }
 
     pub(crate) fn has_statement_reloaded(&self) -> bool {

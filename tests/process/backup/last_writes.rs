@@ -108,6 +108,21 @@ async fn the_last_writes_before_a_flush_come_back_from_any_region() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_deleted_in_the_round_of_a_flush_stays_deleted() {
+    let mut cluster = start("deleted", &[("us", 1)]).await;
+    let mut client = cluster.redis("us-1");
+    client.ok("MSET session old kept old");
+    follow(&mut cluster, "follower").await;
+
+    client.pipeline("DEL session|FLUSHALL").unwrap();
+    cluster.stop("follower").await;
+
+    let undo = format!("restore backups {}", undoing(&cluster, "FLUSHALL"));
+    cluster.succeed("us-1", &undo);
+    assert_eq!(client.call("EXISTS session|GET kept"), "0|old");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn writes_during_a_long_flush_come_back_or_fail_its_undo() {
     let mut cluster = start("during", &[("us", 1)]).await;
     let mut client = cluster.redis("us-1");

@@ -138,7 +138,7 @@ async fn the_habits_of_real_buckets_are_no_damage() {
     let data = first.iter().find(|key| key.ends_with(".zst"));
     bucket().archived = data.cloned();
     assert_has(&run(2, "restore --replace"), &["restore-object"]);
-    assert_has(&run(1, "backup verify"), &["archived"]);
+    assert_has(&run(1, "backup verify --skip-archived"), &["archived"]);
     assert_has(&run(0, "backup"), &[": full", "archived"]);
 
     // Now only an old chain has the archived object.
@@ -148,6 +148,7 @@ async fn the_habits_of_real_buckets_are_no_damage() {
             &run(1, "backup verify"),
             &["not checked", "1 backups can be restored"],
         );
+        run(0, "backup verify --skip-archived");
         run(0, "restore --replace");
     }
     run(0, "backup prune --keep 1ms");

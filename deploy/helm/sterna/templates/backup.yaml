@@ -64,7 +64,7 @@ spec:
                   sterna backup {{ squote $place }} "$@" || failed=1
                   {{- end }}
                   sterna backup prune {{ squote $place }} --keep {{ .Values.backup.keep }} || failed=1
-                  sterna backup verify {{ squote $place }} || failed=1
+                  sterna backup verify {{ squote $place }} --skip-archived || failed=1
                   exit $failed
                 - sh
               args: {{ toJson .Values.backup.extraArgs }}
