@@ -486,13 +486,13 @@ impl Regions {
             return Ok(());
         };
         let same = EvalRound {
-            tasks: vec![client::observed(&round.commands, Kind::Pipeline)],
+            tasks: vec![client::observed(&round.commands, round.kind)],
             changed: Some(Vec::new()),
             ..client::round(id, round.time)
         };
         let evaluation = client::evaluate(single, round.number, same, &Memory::default())?;
         let reply = client::reply(evaluation.results)?;
-        let expected = client::seen(&round.commands, Kind::Pipeline, &reply)?;
+        let expected = client::seen(&round.commands, round.kind, &reply)?;
         for (
             expected,
             Seen {
