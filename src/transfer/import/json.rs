@@ -144,7 +144,8 @@ fn check_first_value(begin: &str, layout: &Layout) -> Result<(), String> {
     let first_line = begin_of_value.lines().next().unwrap_or_default();
 
     // Each element of an array is checked by itself. With a table, even one line may be the beginning of a document.
-    let may_have_lines = layout.table.is_some() || is_continued(first_line);
+    let is_open = first_line.trim_ascii_end().ends_with([',', ':']) && !are_paired(first_line);
+    let may_have_lines = layout.table.is_some() || is_open || is_continued(first_line);
     if begin_of_value.starts_with('[') || !may_have_lines {
         return Ok(());
     }

@@ -50,7 +50,7 @@ async fn models_requests_plain_json_and_short_lines_reach_a_table() {
         {"PutRequest": {"Item": item("c")}},
     ]});
     import(0, &format!("{requests:#}"), "");
-    import(0, "id,v,w\nd,1\n", "");
+    import(0, "id,v,w,x\nd,1,\n", "");
 
     // The second key has the wrong type.
     let plain = "{\"id\":\"e\",\"v\":12345678901234567890123.5}\n{\"id\":7}\n";
