@@ -202,11 +202,8 @@ impl ServeArgs {
 
         let data = lock(&self.data)?.pinned();
         let mut stop = pin!(stop_signal()?);
-        while self.run_node(data.clone(), stop.as_mut(), out).await? == Ending::Restart {
-            writeln!(
-                out,
-                "the node has found its cluster, and starts again with the cluster's topology"
-            )?;
+        while let Ending::Restart(why) = self.run_node(data.clone(), stop.as_mut(), out).await? {
+            writeln!(out, "{why}")?;
         }
 
         writeln!(out, "stopped")?;
@@ -331,8 +328,12 @@ impl ServeArgs {
                 () = handle.removed() => {}
                 () = handle.replaced() => {}
                 () = volume::replaced(&data, &self.data) => {}
-                () = handle.restart_needed() => ending = Ending::Restart,
-                () = handle.refuted() => ending = Ending::Restart,
+                () = handle.restart_needed() => {
+                    ending = Ending::Restart("the node has found its cluster, and starts again with the cluster's topology");
+                }
+                () = handle.refuted() => {
+                    ending = Ending::Restart("the node runs on an old copy of its data, and starts again as a new member");
+                }
             }
         };
         let greeting = match tls {
@@ -361,7 +362,7 @@ impl ServeArgs {
             writeln!(out, "{}", self.after_removal())?;
         }
 
-        if ending == Ending::Restart {
+        if ending != Ending::Stop {
             // The handle keeps the network, and with it the port.
             drop(handle);
             await_free_port(node.peer_listen()).await;
@@ -374,8 +375,8 @@ impl ServeArgs {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Stop,
-    /// Its topology file lacks nodes of the cluster that it has found.
-    Restart,
+    /// It must start again, for this reason.
+    Restart(&'static str),
 }
 
 /// Reads the topology file, and the topology with which the node starts: the newest that it has seen, or else that of the file.

@@ -163,7 +163,7 @@ pub(super) fn undone(
         });
         let removes = change.starts_with("remove") || change.starts_with("drop");
         // An operator may edit and apply the same file several times.
-        let may_be_own_edit = entry.by == caller && effect.states.is_some();
+        let may_be_own_edit = entry.by == caller && effect.states.is_some() && !entry.is_upgrade();
         (is_certain && !may_be_own_edit || goes_back).then(|| Undone {
             description: format!(
                 "`{change}` undoes `{line}`, by {} (change {})",

@@ -153,14 +153,14 @@ impl Revision {
                 ));
             }
 
-            let (mut was, mut is) = (old.is_confined(), new.is_confined());
-            if old.is_strong && !was && is {
+            let [mut was, mut is] = [old, &new].map(|it| it.is_confined().to_string());
+            if old.is_strong && !old.is_confined() && new.is_confined() {
                 self.state_option(name, "confined", &false.into());
                 // By this line, `sterna topology apply` notices that an older file would undo the exception.
-                (was, is) = (true, false);
+                (was, is) = ("default".to_owned(), false.to_string());
             }
 
-            let options = [("confined", was.to_string(), is.to_string())];
+            let options = [("confined", was, is)];
             lines.extend(describe(&format!("change keyspace {name}"), options));
         }
         lines

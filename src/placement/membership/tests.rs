@@ -418,7 +418,7 @@ fn writes_to_a_keyspace_that_is_gone_keep_a_newcomer_apart() {
     let created = change(&dropped, KeyspaceChange::Create(KeyspaceOptions::new()));
 
     for cluster in [dropped, created, with_carts_in_us(TWO)] {
-        assert!(obstacle(written("eu-1", TWO), cluster).contains("keyspace `carts`"));
+        assert!(obstacle(written("eu-1", TWO), cluster).contains("has served a keyspace"));
     }
 }
 

@@ -204,7 +204,7 @@ async fn a_lone_region_keeps_what_the_cluster_cannot_take() {
     cluster.retry("eu-1", "put ada milk --keyspace carts").await;
     cluster.start("us-1");
     for node in BOTH {
-        assert_has(&cluster.apart(node).await, &["keyspace `carts`"]);
+        assert_has(&cluster.apart(node).await, &["has served a keyspace"]);
     }
     cluster.expect(2, "eu-1", "put bob tea --keyspace carts");
     cluster.retry("us-1", "put k v").await;
