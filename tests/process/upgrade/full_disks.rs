@@ -1,9 +1,8 @@
 //! A cluster that an earlier release has stopped by `disk_full_bytes` is corrected before its upgrade is finished.
 
-use serde_json::json;
 use sterna_core::CLUSTER_VERSION;
 
-use super::{launch_old, old_program};
+use super::{launch_old, old_program, start_old};
 use crate::harness::{assert_has, topology};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,24 +14,27 @@ async fn a_cluster_that_its_disk_limit_has_stopped_is_corrected_after_the_upgrad
     let mut cluster = launch_old(&text, &program).await;
     cluster.retry("eu-1", "put k v").await;
 
-    // The command of this release refuses the file, even at a node that would accept it.
     let full = text.replace("[limits]", "[limits]\ndisk_full_bytes = 1000000000000000");
     cluster.write("full.toml", &full);
     let refusal = cluster.expect(2, "eu-1", "topology apply full.toml");
     assert_has(&refusal, &["`eu-2` has", "`us-1` has"]);
 
-    let epoch = cluster.get("eu-1", "topology")["epoch"].clone();
-    let change = json!({ "epoch": epoch, "text": full, "by": "ada" });
-    cluster.post("eu-1", "topology", &change).success();
-    cluster
-        .wait_for_log("eu-1", "fewer than `disk_full_bytes`")
-        .await;
+    // The last release refuses such a change, too. But until the first change, its nodes take the limits from their file.
+    cluster.write("good.toml", &text);
+    cluster.set_topology(&full);
+    for node in cluster.nodes() {
+        cluster.stop(&node).await;
+        start_old(&mut cluster, &node, &program);
+    }
 
     for node in cluster.nodes() {
+        cluster
+            .wait_for_log(&node, "fewer than `disk_full_bytes`")
+            .await;
         cluster.stop(&node).await;
         cluster.start(&node);
     }
-    cluster.retry("us-1", "topology apply topology.toml").await;
+    cluster.retry("us-1", "topology apply good.toml").await;
 
     cluster.ready_all(&cluster.nodes()).await;
     cluster
