@@ -53,7 +53,9 @@ pub(super) fn update_table(table: &mut Description, request: &Object) -> Result<
     if get(request, ENCRYPTION).is_some() {
         table.settings.remove(ENCRYPTION);
         let stored = encryption(request).map(super::encryption::to_stored);
-        table.settings.extend(stored.map(|it| (ENCRYPTION.to_owned(), it)));
+        table
+            .settings
+            .extend(stored.map(|it| (ENCRYPTION.to_owned(), it)));
     }
     Ok(())
 }
