@@ -54,8 +54,8 @@ const RULES: &[Rule] = &[
     rule(
         "a written keyspace must still exist",
         "joining.rs",
-        "!is_kept(it, region, cluster)",
-        "false",
+        "is_kept(it, region, cluster)",
+        "true",
     ),
     rule(
         "a region must have a majority by its file",
