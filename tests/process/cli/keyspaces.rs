@@ -86,9 +86,15 @@ async fn timed_a_team_comes_and_goes_as_the_manual_says() {
     let mut connected = cluster.log_in("us-1", "sessions");
     let mut subscriber = cluster.log_in("us-1", "sessions");
     subscriber.call("SUBSCRIBE news");
-    let mut leaving = cluster.script("bash", drop);
-    let printed = expect_exit(1, leaving.env("STERNA_ENDPOINT", cluster.endpoint("eu-1")));
-    assert_has(&printed, &["reached again: ap-1", "region ap (ap-1)"]);
+    let mut printed = String::new();
+    for line in drop.lines() {
+        let mut leaving = cluster.script("bash", line);
+        printed += &expect_exit(1, leaving.env("STERNA_ENDPOINT", cluster.endpoint("eu-1")));
+    }
+    assert_has(
+        &printed,
+        &["until they can be reached: ap", "region ap (ap-1)"],
+    );
     assert_eq!(subscriber.read_to_end(), "");
     assert_has(&connected.call("GET user:1"), &["was dropped"]);
     assert_has(&run(create), &["OK"]);
