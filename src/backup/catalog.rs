@@ -7,8 +7,8 @@ use std::io::{self, BufRead as _, BufReader, Cursor, ErrorKind, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use indicatif::ProgressBar;
-use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use sterna_command::{Result, clock};
 use sterna_core::Wall;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::{env, io};
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
 use fjall::config::PartitioningPolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
-use ring::hmac;
-use ring::rand::SystemRandom;
 use sterna_command::{CommandError, Result};
 use sterna_core::Wall;
 use sterna_evaluator::compaction::{Mark, Subject};

@@ -4,13 +4,13 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use quinn::congestion::CubicConfig;
 use quinn::{
     AckFrequencyConfig, AsyncUdpSocket, IdleTimeout, MtuDiscoveryConfig, Runtime, TokioRuntime,
     TransportConfig, VarInt,
 };
 use quinn_proto::HashedConnectionIdGenerator;
-use ring::hmac;
 use socket2::{Domain, Protocol, Socket, Type};
 use sterna_core::Duration;
 

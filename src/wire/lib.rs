@@ -18,7 +18,7 @@ mod stages;
 pub mod status;
 mod time;
 
-use ring::digest::{SHA256, digest};
+use aws_lc_rs::digest::{SHA256, digest};
 
 pub use blob::Blob;
 pub use raw_json::RawJson;

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use age::{pq, x25519};
+use aws_lc_rs::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
+use aws_lc_rs::error::Unspecified;
+use aws_lc_rs::rand::SystemRandom;
 use clap::Args;
-use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
-use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
 use sterna_command::{CommandError, Result};
 
@@ -232,7 +233,8 @@ fn can_share_secret(recipient: &str) -> bool {
 
     let public = UnparsedPublicKey::new(&X25519, point);
     let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new());
-    let agreed = private.and_then(|private| agree_ephemeral(private, &public, |_| ()));
+    let agreed =
+        private.and_then(|private| agree_ephemeral(private, public, Unspecified, |_| Ok(())));
     agreed.is_ok()
 }
 

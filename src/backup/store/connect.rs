@@ -32,7 +32,7 @@ pub(super) fn connect(scheme: &str, bucket: &str, profile: Profile) -> io::Resul
         deprecated,
         reason = "ring has no post-quantum key exchange; see SECURITY.md"
     )]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     // This fails only if a provider is installed already.
     _ = provider.install_default();
 

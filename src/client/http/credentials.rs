@@ -103,7 +103,7 @@ impl Credentials {
             deprecated,
             reason = "ring has no post-quantum key exchange; see SECURITY.md"
         )]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(failed)?;

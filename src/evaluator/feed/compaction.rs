@@ -5,7 +5,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use sterna_core::Wall;
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion, Json, TableChange};
 

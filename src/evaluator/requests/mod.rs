@@ -4,8 +4,8 @@ mod page;
 mod read;
 mod write;
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sterna_core::Etag;
 use sterna_core::evaluation::{KeyAnswer, KeyError, KeyRequest};
 

@@ -29,9 +29,9 @@ mod texts;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
 use mlua::RegistryKey;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use sterna_core::evaluation::SCRIPTS_TIME_MAX;
 use sterna_core::{Duration, Time};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;

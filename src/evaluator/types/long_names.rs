@@ -3,8 +3,8 @@
 //! The record is named by an *alias*, which has the SHA-256 of the name, and its value begins with the name. A counter has no such value,
 //! so these members and fields have none: an addition writes the sum.
 
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use sterna_core::Element;
 
 /// The longest name that is stored as it is. Earlier releases accept no longer ones.

@@ -107,7 +107,7 @@ fn trusting(ca: &str) -> ClientConfig {
         deprecated,
         reason = "ring has no post-quantum key exchange; see SECURITY.md"
     )]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .unwrap()
