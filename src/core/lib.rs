@@ -19,7 +19,7 @@ pub use model::capacity::{CacheOptions, Capacity, Eviction};
 pub use model::causality::{Coverage, Dot, Origin, VersionVector};
 pub use model::clear::{Clear, Observed, Trim, TrimRange};
 pub use model::cluster_version::{
-    CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, FIRST_CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION,
 };
 pub use model::digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode, Tree};
 pub use model::element::{Collection, Element, RecordKey};

@@ -9,6 +9,9 @@
 /// - Never change the old forms, and go on writing them where they suffice.
 pub const CLUSTER_VERSION: u16 = 12;
 
+/// The lowest cluster version at which a node runs: that of the previous release. Older data rises to it when it is opened.
+pub const CLUSTER_VERSION_MIN: u16 = 11;
+
 /// The cluster version of the first release. It has no [`Feature`].
 pub const FIRST_CLUSTER_VERSION: u16 = 1;
 
