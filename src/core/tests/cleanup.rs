@@ -20,9 +20,12 @@ impl Leader {
             log_bytes_max: u64::MAX,
             ..Settings::default()
         };
+        let mut state = State::empty();
+        state.cluster_version = CLUSTER_VERSION;
+
         Self {
             replicator: Replicator::new(Time(0), US, 1, [], LWW, settings),
-            state: State::empty(),
+            state,
             garbage_at: None,
             sweeps: SweepProgress::default(),
         }

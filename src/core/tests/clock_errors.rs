@@ -8,7 +8,6 @@ const SECOND: u64 = 1_000_000;
 /// A single region that has written and collected garbage with the wrong time. Its clock is right again.
 fn after_clock_error(rules: Rules) -> Cluster {
     let mut cluster = Cluster::new(&[US], rules);
-    cluster.apply(US, &UPGRADE);
     cluster.region(US).skew = 3_600_000_000;
     cluster.write(US, "other", put("v"));
     cluster.write(US, "other", DELETE);

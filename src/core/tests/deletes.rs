@@ -1,7 +1,7 @@
 //! Deleted data stays deleted, and its tombstones are collected in the end.
 
 use super::*;
-use crate::{CLUSTER_VERSION, Collection, IdempotencyKey, PageQuery, VersionVector};
+use crate::{Collection, IdempotencyKey, VersionVector};
 
 /// Whether a region still has tombstones.
 fn has_garbage(cluster: &mut Cluster, id: RegionId) -> bool {
@@ -65,17 +65,7 @@ fn cleared_members_do_not_come_back() {
     }
     let member = |key| record_key(key, Element::Member(Bytes::from("m")));
     // Both regions have the clears, but the other one has deleted no members yet.
-    let page = cluster.state(US).page(
-        PARTITION,
-        PageQuery {
-            origin: origin(US),
-            after: cluster.state(EU).coverage.applied.get(origin(US)),
-            bytes_max: 1 << 20,
-        },
-        &cluster.regions[&US].store,
-    );
-    let (page, rules) = (page.unwrap().unwrap(), cluster.rules);
-    cluster.apply(EU, &Command::Merge { page, rules });
+    cluster.pass_on(US, EU);
     let collected = cluster.state(US).coverage.applied.clone();
     let at = cluster.clock(US);
     cluster.apply(US, &Command::Collect { collected, at });
@@ -87,7 +77,7 @@ fn cleared_members_do_not_come_back() {
         &Command::Repair {
             records,
             sender,
-            rules,
+            rules: LWW,
         },
     );
     for _ in KEYS {
@@ -127,9 +117,6 @@ fn stored_bytes(cluster: &mut Cluster, id: RegionId) -> usize {
 fn expired_values_take_no_space_while_a_region_is_away() {
     for rules in [LWW, SIBLINGS] {
         let mut cluster = Cluster::new(&[US, EU, AP], rules);
-        for id in [US, EU, AP] {
-            cluster.apply(id, &UPGRADE);
-        }
         cluster.run(1);
         for (a, b) in [(US, AP), (AP, US), (EU, AP), (AP, EU)] {
             cluster.cut(a, b);
@@ -160,44 +147,38 @@ fn expired_values_take_no_space_while_a_region_is_away() {
     }
 }
 
-/// Cluster version 1 keeps the responses to writes with idempotency keys as long as a region is away.
+/// The responses to writes with idempotency keys are of no use to another region, so they do not wait for one.
 #[test]
 fn responses_are_forgotten_while_a_region_is_away() {
-    for cluster_version in [1, CLUSTER_VERSION] {
-        let mut cluster = Cluster::new(&[US, EU], LWW);
-        cluster.run(1);
-        cluster.apply(US, &Command::Raise { cluster_version });
-        cluster.cut(US, EU);
-        cluster.cut(EU, US);
-        let responses = |it: &Cluster| it.stored_sizes(US, ColumnFamily::Meta, b"I").len();
-        for id in 0..100 {
-            let key = IdempotencyKey {
-                id,
-                expires: Wall(cluster.now + 10_000_000),
-            };
-            let write = Write {
-                idempotency: Some(key),
-                ..Write::new(Bytes::from("counter"), WriteOp::Add(1))
-            };
-            cluster.write_all(US, vec![write]);
-        }
-        assert_eq!(responses(&cluster), 100);
-        cluster.run(20);
-        cluster.write(US, "another", put("v"));
-        cluster.run(1);
-        assert_eq!(
-            responses(&cluster),
-            if cluster_version == 1 { 100 } else { 0 }
-        );
-        assert_eq!(cluster.counter(US, "counter"), 100);
+    let mut cluster = Cluster::new(&[US, EU], LWW);
+    cluster.run(1);
+    cluster.cut(US, EU);
+    cluster.cut(EU, US);
+    let responses = |it: &Cluster| it.stored_sizes(US, ColumnFamily::Meta, b"I").len();
+    for id in 0..100 {
+        let key = IdempotencyKey {
+            id,
+            expires: Wall(cluster.now + 10_000_000),
+        };
+        let write = Write {
+            idempotency: Some(key),
+            ..Write::new(Bytes::from("counter"), WriteOp::Add(1))
+        };
+        cluster.write_all(US, vec![write]);
     }
+    assert_eq!(responses(&cluster), 100);
+
+    cluster.run(20);
+    cluster.write(US, "another", put("v"));
+    cluster.run(1);
+    assert_eq!(responses(&cluster), 0);
+    assert_eq!(cluster.counter(US, "counter"), 100);
 }
 
 /// A region that reaches no other cannot know that its clock is right.
 #[test]
 fn a_region_alone_frees_expired_values_only_later() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    cluster.apply(US, &UPGRADE);
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);
@@ -285,8 +266,8 @@ fn a_write_is_later_than_every_forgotten_delete() {
     cluster.apply(US, &Command::Collect { collected, at });
     cluster.apply(US, &Command::Sweep);
     assert!(!has_garbage(&mut cluster, US));
-    let peer = cluster.state(US).coverage.clone();
-    cluster.apply(EU, &Command::Adopt(peer));
+    cluster.apply(EU, &cluster.first_scan_batch());
+    cluster.apply(EU, &cluster.receive(Inbound::EndScan));
     cluster.region(EU).skew = -60_000_000;
     assert!(cluster.write(EU, "k", put("new")).timestamp > at);
 }

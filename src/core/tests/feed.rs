@@ -22,7 +22,16 @@ fn read_feed(
         bytes_max: 1 << 20,
         visits_max: 100,
     };
-    crate::state::feed(partition, 1, query, FeedExpiry::Element, Wall(now), store).unwrap()
+    let records = crate::state::Records::open(partition, store).unwrap();
+    crate::state::feed(
+        partition,
+        1,
+        query,
+        FeedExpiry::Element,
+        Wall(now),
+        &records,
+    )
+    .unwrap()
 }
 
 impl Cluster {
@@ -112,9 +121,6 @@ fn changes_are_kept_for_readers() {
 #[test]
 fn repairs_are_changes() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
-    for id in [US, EU] {
-        cluster.apply(id, &Command::Raise { cluster_version: 5 });
-    }
     cluster.write(US, "a", put("1"));
     cluster.run(3);
     cluster.lose_record(EU, &record_key("a", Element::Value));
@@ -156,6 +162,9 @@ fn a_type_that_becomes_hidden_is_deleted() {
     };
     let mut store = Memory::default();
     let mut machine = StateMachine::open(partition, 1, &store).unwrap();
+    let first = Position { term: 1, index: 1 };
+    machine.apply(first, &UPGRADE, &mut store).unwrap();
+
     let mut position = FeedPosition::START;
     let mut pages = Vec::new();
     for (index, element) in [
@@ -182,7 +191,7 @@ fn a_type_that_becomes_hidden_is_deleted() {
         };
         let at = Position {
             term: 1,
-            index: index as u64 + 1,
+            index: index as u64 + 2,
         };
         machine.apply(at, &command, &mut store).unwrap();
         machine.save(&mut store);

@@ -109,12 +109,15 @@ fn a_write_without_context_replaces_nothing() {
     assert_eq!(cluster.values(US, "k"), ["b", "a"]);
 }
 
-/// A page contains the present state of a member, even if a change after the page wrote it. A clear must remove that, too.
+/// A page contains the present state of a member, even if a change after the page wrote it. A region that cannot stage the
+/// page shows that member, so a clear must remove it, too.
 #[test]
 fn a_clear_covers_what_came_early() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.settings.page_bytes_max = 1;
+    cluster.settings.staged_bytes_max = 0;
     cluster.elect(US);
+    cluster.elect(EU);
     cluster.cut(US, EU);
     let add =
         |members: &[&'static str]| add_members(members.iter().copied().map(Bytes::from).collect());

@@ -27,14 +27,17 @@ use sterna_consensus::Position;
 
 use crate::node::{Query, QueryAnswer, answer};
 use crate::replicate::{
-    DigestRequest, DigestResponse, Effect, LocalState, RegionMessage, ReplicationContext,
-    Replicator, Settings, StreamQuery, StreamRead,
+    Effect, LocalState, RegionMessage, ReplicationContext, Replicator, Settings, StreamQuery,
+    StreamRead,
 };
-use crate::state::{Inbound, expired_values, read_record, value};
+use crate::state::{
+    ChangesQuery, Inbound, PageQuery, StagingLimits, StagingMode, expired_values, read_record,
+    value,
+};
 use crate::{
-    ColumnFamily, Command, DIGEST_LEAVES, Denied, Element, KeyspaceId, Memory, Origin, PartitionId,
-    Read as _, Record, RecordKey, RegionId, Reply, Rules, Span, State, StateMachine, Store as _,
-    Time, Timestamp, Token, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, ColumnFamily, Command, DIGEST_LEAVES, Denied, Element, KeyspaceId, Memory,
+    Origin, PartitionId, Read as _, Record, RecordKey, RegionId, Reply, Rules, Span, State,
+    StateMachine, Store as _, Time, Timestamp, Token, Wall, Write, WriteOp, Written,
 };
 
 const US: RegionId = RegionId(1);
@@ -68,6 +71,16 @@ struct Region {
     skew: i64,
 }
 
+impl Region {
+    fn read(&self, query: StreamQuery) -> StreamRead {
+        let found = answer(PARTITION, 1, Query::Stream(query), &self.store);
+        let QueryAnswer::Stream(read) = found else {
+            panic!("{found:?}");
+        };
+        read
+    }
+}
+
 /// Regions. The test decides when messages arrive.
 struct Cluster {
     now: u64,
@@ -82,15 +95,12 @@ struct Cluster {
     blocked: BTreeSet<(RegionId, RegionId)>,
     /// The number of records that anti-entropy has repaired.
     repaired_records: usize,
-    /// How often a region has adopted new changes after a comparison.
+    /// How often a region has adopted new changes after a scan.
     adoptions: usize,
     /// Whether any region has let clients see a part of a state.
     was_torn: bool,
-    is_send_window_full: bool,
     /// The most entries of change logs that one command has deleted.
     truncated_max: usize,
-    /// How often a change log was read without a page as the result.
-    unsendable_reads: usize,
     /// So many further reads of summaries find that a reveal has begun.
     summaries_in_reveal: usize,
     /// The encoded size of the messages on each link.
@@ -122,11 +132,17 @@ fn add_members(add: Vec<Bytes>) -> WriteOp {
 
 const DELETE: WriteOp = WriteOp::Delete { context: None };
 const UPGRADE: Command = Command::Raise {
-    cluster_version: crate::CLUSTER_VERSION,
+    cluster_version: CLUSTER_VERSION,
 };
 
 impl Cluster {
+    /// Regions at the newest cluster version, which have not heard of each other yet.
     fn new(ids: &[RegionId], rules: Rules) -> Self {
+        Self::at_version(ids, rules, CLUSTER_VERSION)
+    }
+
+    /// Regions whose logs begin at an earlier cluster version, for tests of a migration.
+    fn at_version(ids: &[RegionId], rules: Rules, cluster_version: u16) -> Self {
         let mut cluster = Self {
             now: START,
             rules,
@@ -138,15 +154,14 @@ impl Cluster {
             repaired_records: 0,
             adoptions: 0,
             was_torn: false,
-            is_send_window_full: false,
             truncated_max: 0,
-            unsendable_reads: 0,
             summaries_in_reveal: 0,
             sent_bytes: BTreeMap::new(),
         };
         for &id in ids {
             cluster.open(id, ids, Memory::default());
             cluster.apply(id, &Command::StartIncarnation { origin: origin(id) });
+            cluster.apply(id, &Command::Raise { cluster_version });
         }
         cluster
     }
@@ -212,16 +227,12 @@ impl Cluster {
             wall: Wall(clock.micros),
             median: Wall(clock.micros),
             clock,
-            is_send_window_full: self.is_send_window_full,
+            is_send_window_full: false,
         }
     }
 
     /// Commits and applies a command.
     fn apply(&mut self, id: RegionId, command: &Command) -> Reply {
-        if let Command::Adopt(peer) = command {
-            let has_all = self.state(id).coverage.applied.includes(&peer.applied);
-            self.adoptions += usize::from(!has_all);
-        }
         if let Command::Receive {
             inbound: Inbound::EndScan,
             ..
@@ -230,7 +241,7 @@ impl Cluster {
         {
             self.adoptions += usize::from(!self.state(id).has_received(&scan.target.applied));
         }
-        let truncates = matches!(command, Command::TruncateLog { .. } | Command::Adopt(_));
+        let truncates = matches!(command, Command::TruncateLog { .. });
         let before = if truncates { self.log_entries(id) } else { 0 };
         let region = self.region(id);
         region.position.index += 1;
@@ -290,6 +301,45 @@ impl Cluster {
 
     fn write(&mut self, id: RegionId, key: &'static str, op: WriteOp) -> Written {
         self.write_all(id, vec![Write::new(Bytes::from(key), op)])[0]
+    }
+
+    /// The changes that one region has made and another lacks, as a batch that is merged without staging.
+    fn batch(&self, from: RegionId, to: RegionId) -> Command {
+        let origin = origin(from);
+        let query = StreamQuery::Changes(ChangesQuery {
+            page: PageQuery {
+                origin,
+                after: self.state(to).coverage.applied.get(origin),
+                bytes_max: 1 << 20,
+            },
+            skipped_keys: 0,
+            entry_bytes_max: 1 << 20,
+        });
+
+        let read = self.regions[&from].read(query);
+        let StreamRead::Changes(page, None) = read else {
+            panic!("{read:?}");
+        };
+        self.receive(Inbound::Changes(page, Vec::new()))
+    }
+
+    /// Merges that batch, whatever the links do.
+    fn pass_on(&mut self, from: RegionId, to: RegionId) {
+        self.apply(to, &self.batch(from, to));
+    }
+
+    /// The command of a region that stages nothing.
+    fn receive(&self, inbound: Inbound) -> Command {
+        let limits = StagingLimits {
+            mode: StagingMode::default(),
+            step_bytes: u64::MAX,
+            outline_bytes_min: 0,
+        };
+        Command::Receive {
+            inbound,
+            rules: self.rules,
+            limits,
+        }
     }
 
     /// Removes a record from disk, as if it had never been written. It must be the only record in its digest leaf.
@@ -354,30 +404,9 @@ impl Cluster {
                         .push_back(message);
                 }
                 Effect::Propose(command) => drop(self.apply(id, &command)),
-                Effect::ReadPage(to, query) => {
-                    let region = self.region(id);
-                    let found = answer(PARTITION, 1, Query::Page(query), &region.store);
-                    let QueryAnswer::Page(page) = found else {
-                        panic!("{found:?}");
-                    };
-                    self.unsendable_reads += usize::from(page.is_none());
-                    let region = self.region(id);
-                    let state = region.machine.state();
-                    region
-                        .replicator
-                        .on_page(now, to, query, page, state, &mut more);
-                }
-                Effect::ReadAnswer(to, request) => {
-                    let found = self.answer(id, request);
-                    more.push(Effect::Send(to, RegionMessage::DigestResponse(found)));
-                }
                 Effect::Pin(to) => {
                     let region = self.region(id);
-                    let found =
-                        answer(PARTITION, 1, Query::Stream(StreamQuery::Pin), &region.store);
-                    let QueryAnswer::Stream(read) = found else {
-                        panic!("{found:?}");
-                    };
+                    let read = region.read(StreamQuery::Pin);
                     region.replicator.on_read(now.time, to, read, &mut more);
                 }
                 Effect::GivenUp(_) => {}
@@ -389,11 +418,8 @@ impl Cluster {
                         .replicator
                         .on_expired(now.time, page, state, &mut more);
                 }
-                Effect::ReadOwn(request) => {
-                    let found = self.answer(id, request);
-                    self.region(id)
-                        .replicator
-                        .on_own_answer(now.time, found, &mut more);
+                Effect::ReadPage(..) | Effect::ReadAnswer(..) | Effect::ReadOwn(_) => {
+                    panic!("the old protocol: {effect:?}");
                 }
             }
             queue.extend(more);
@@ -410,28 +436,15 @@ impl Cluster {
             let query = region
                 .replicator
                 .pull(now, to, usize::MAX, region.machine.state())?;
-            let found = answer(PARTITION, 1, Query::Stream(query), &region.store);
-            let QueryAnswer::Stream(mut read) = found else {
-                panic!("{found:?}");
-            };
+            let mut read = region.read(query);
             if matches!(read, StreamRead::Summaries(_)) && self.summaries_in_reveal > 0 {
                 self.summaries_in_reveal -= 1;
                 read = StreamRead::Revealing;
             }
 
-            self.unsendable_reads += usize::from(matches!(read, StreamRead::Unsendable(_)));
             region.replicator.on_read(now, to, read, &mut effects);
             effects.pop()
         })
-    }
-
-    fn answer(&mut self, id: RegionId, request: DigestRequest) -> DigestResponse {
-        let store = &self.region(id).store;
-        let found = answer(PARTITION, 1, Query::Compare(request), store);
-        let QueryAnswer::Compare(found) = found else {
-            panic!("{found:?}");
-        };
-        found
     }
 
     fn tick(&mut self, id: RegionId) {

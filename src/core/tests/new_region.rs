@@ -19,9 +19,10 @@ fn a_new_region_knows_that_it_lacks_data() {
     cluster.run(3);
     cluster.open(AP, &[US, EU, AP], Memory::default());
     cluster.apply(AP, &Command::StartIncarnation { origin: origin(AP) });
+    cluster.apply(AP, &UPGRADE);
     [US, EU].into_iter().for_each(|id| cluster.elect(id));
     assert_eq!(completeness(&cluster, true), Completeness::Unknown);
-    cluster.drops = |message| matches!(message, RegionMessage::Page(_));
+    cluster.drops = |message| message.page().is_some();
     cluster.run(2);
     assert_eq!(completeness(&cluster, true), Completeness::Missing);
     // The next leader has to hear it again.

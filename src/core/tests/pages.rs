@@ -6,13 +6,8 @@ use crate::replicate::TRUNCATE_STEP;
 
 /// The pages in flight from one region to another.
 fn pages(cluster: &Cluster, from: RegionId, to: RegionId) -> Vec<&ReplicationBatch> {
-    let mut pages = Vec::new();
-    for message in cluster.in_flight.get(&(from, to)).into_iter().flatten() {
-        if let RegionMessage::Page(page) = message {
-            pages.push(page);
-        }
-    }
-    pages
+    let sent = cluster.in_flight.get(&(from, to)).into_iter().flatten();
+    sent.filter_map(RegionMessage::page).collect()
 }
 
 /// A page contains each record once, in its present state, at its last change. If a relay split the page, the first part would
@@ -53,13 +48,9 @@ fn a_region_that_catches_up_gets_a_window_at_a_time() {
     cluster.elect(US);
     cluster.run(1);
     cluster.cut(US, EU);
-    cluster.is_send_window_full = true;
     for _ in 0..100 {
         cluster.write(US, "k", put("v"));
     }
-    cluster.tick(US);
-    assert_eq!(pages(&cluster, US, EU).len(), 1);
-    cluster.is_send_window_full = false;
     cluster.tick(US);
     let sent = pages(&cluster, US, EU).len();
     assert_eq!(sent, cluster.settings.pages_in_flight_max);
@@ -69,32 +60,25 @@ fn a_region_that_catches_up_gets_a_window_at_a_time() {
 }
 
 #[test]
-fn after_an_outage_a_partition_with_many_changes_waits_for_its_turn() {
-    for (outage, writes, turn) in [(40, 100, 2), (600, 100, 3), (600, 10, 0)] {
+fn after_an_outage_the_backlog_arrives_without_a_delay() {
+    for (outage, writes) in [(40, 100), (600, 100), (600, 10)] {
         let mut cluster = Cluster::new(&[US, EU], LWW);
-        cluster.settings.place = (2, 4);
-        cluster.elect(US);
         cluster.run(1);
-        cluster.cut(US, EU);
-        cluster.cut(EU, US);
-        cluster.run(outage);
-        for _ in 0..writes {
-            cluster.write(US, "k", put("v"));
-        }
-        cluster.heal(US, EU);
-        cluster.heal(EU, US);
-        cluster.run(turn);
-        assert!(!cluster.has_converged(), "{outage} s, {writes} writes");
+        cluster.while_away(EU, |cluster| {
+            cluster.run(outage);
+            for _ in 0..writes {
+                cluster.write(US, "k", put("v"));
+            }
+        });
+
         cluster.run(2);
         assert!(cluster.has_converged(), "{outage} s, {writes} writes");
     }
 }
 
 #[test]
-fn changes_that_a_third_region_has_relayed_go_on_without_waiting_for_a_turn() {
+fn changes_go_on_without_a_delay_after_a_third_region_has_relayed_them() {
     let mut cluster = Cluster::new(&[US, EU, AP], LWW);
-    cluster.settings.place = (2, 4);
-    cluster.elect(US);
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);
@@ -242,22 +226,26 @@ fn a_new_leader_announces_nothing_before_it_has_caught_up() {
     assert!(cluster.in_flight[&(US, EU)].is_empty());
 }
 
-/// Pages for a region that is down must not fill the send window, which the other regions share.
+/// Pages for a region that is down must not be read, or they would take the memory and the time that other regions need.
 #[test]
-fn an_unreachable_region_takes_no_send_window() {
+fn an_unreachable_region_is_sent_no_pages() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);
     cluster.write(US, "k", put("v"));
     cluster.tick(US);
-    assert!(cluster.region(US).replicator.unacknowledged() > 0);
+    assert_eq!(pages(&cluster, US, EU).len(), 1);
+
     cluster.run(4);
-    assert_eq!(cluster.region(US).replicator.unacknowledged(), 0);
+    cluster.write(US, "k", put("later"));
+    cluster.run(4);
+    assert_eq!(pages(&cluster, US, EU).len(), 1);
+
     cluster.release(US, EU);
     cluster.release(EU, US);
     cluster.run(3);
-    assert_eq!(cluster.values(EU, "k"), ["v"]);
+    assert_eq!(cluster.values(EU, "k"), ["later"]);
 }
 
 /// A region was away until the change logs exceeded their limit, and comes back. Each command deletes only a few entries, so that
@@ -296,7 +284,7 @@ fn change_logs_are_truncated_in_small_steps() {
 }
 
 #[test]
-fn a_change_that_is_too_large_for_a_page_is_read_once_and_arrives_by_anti_entropy() {
+fn a_change_that_is_too_large_for_a_page_needs_no_scan() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.run(1);
     let field = |number: u32| {
@@ -311,9 +299,8 @@ fn a_change_that_is_too_large_for_a_page_is_read_once_and_arrives_by_anti_entrop
     cluster.write(US, "later", put("v"));
     cluster.run(3);
     assert!(cluster.has_converged());
-    assert_eq!((cluster.adoptions, cluster.unsendable_reads), (1, 1));
     cluster.write(US, "next", put("v"));
     cluster.run(1);
     assert!(cluster.has_converged());
-    assert_eq!(cluster.adoptions, 1);
+    assert_eq!(cluster.adoptions, 0);
 }

@@ -1,14 +1,13 @@
 //! Entries of a change log that are too large for a batch.
 
-use super::streams::{at_version, sized, upgraded};
+use super::streams::{connected, sized};
 use super::*;
 use crate::model::codec;
 use crate::replicate::{Handled, Standing};
-use crate::state::StagingMode;
 
 /// EU has half of the parts of an entry of 2 MB, and nobody else can send them.
 fn half_sent() -> Cluster {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.settings.entry_bytes_max = 500_000;
     cluster.settings.pages_in_flight_max = 2;
     cluster.elect(US);
@@ -30,8 +29,8 @@ impl Cluster {
 
 #[test]
 fn each_message_can_be_decoded_on_both_sides_of_the_limit() {
-    for (version, members, scans) in [(9, 45_000, 0), (9, 70_000, 1), (10, 70_000, 0)] {
-        let mut cluster = at_version(&[US, EU], version);
+    for members in [45_000, 70_000] {
+        let mut cluster = connected(&[US, EU]);
         cluster.drops = |it| codec::decode::<RegionMessage>(1, &codec::encode(1, it)).is_err();
 
         let ids = (0..members).map(|id: u32| id.to_string().into());
@@ -41,13 +40,13 @@ fn each_message_can_be_decoded_on_both_sides_of_the_limit() {
         cluster.run(2);
 
         cluster.assert_whole_and_tidy();
-        assert_eq!(cluster.adoptions, scans);
+        assert_eq!(cluster.adoptions, 0);
     }
 }
 
 #[test]
 fn an_entry_that_can_be_decoded_is_not_divided() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     let ids = (0..45_000).map(|id: u32| id.to_string().into());
     cluster.write(US, "s", add_members(ids.collect()));
     cluster.tick(US);
@@ -58,7 +57,7 @@ fn an_entry_that_can_be_decoded_is_not_divided() {
 
 #[test]
 fn a_deletion_whose_keys_have_grown_needs_no_scan_and_its_values_travel_once() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.fill(US, 0..400, 1);
     cluster.run(1);
     cluster.while_away(EU, |cluster| {

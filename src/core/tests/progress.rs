@@ -1,6 +1,6 @@
 //! Replication goes on while clients keep writing and regions are replaced, or says why it does not.
 
-use super::streams::{half_scanned, upgraded};
+use super::streams::{connected, half_scanned};
 use super::*;
 use crate::Duration;
 use crate::replicate::{Completeness, LinkState, StallCause};
@@ -41,7 +41,7 @@ fn a_busy_key_keeps_arriving_in_a_region_whose_clock_is_behind() {
         (3_900, 9_000),
         (20_000, 42_000),
     ] {
-        let mut cluster = upgraded(&[US, EU]);
+        let mut cluster = connected(&[US, EU]);
         cluster.region(EU).skew = -behind_ms * 1_000;
 
         for written in 1..=500 {
@@ -70,7 +70,7 @@ fn a_busy_key_keeps_arriving_in_a_region_whose_clock_is_behind() {
 #[test]
 fn rewritten_values_travel_once_as_long_as_the_node_can_remember_them() {
     for (keys, is_outline_memory_full, times_sent) in [(40_000, false, 1), (2_000, true, 2)] {
-        let mut cluster = upgraded(&[US, EU]);
+        let mut cluster = connected(&[US, EU]);
         cluster.region(US).replicator.on_links(|_| LinkState {
             is_outline_memory_full,
             ..LinkState::default()
@@ -90,7 +90,7 @@ fn rewritten_values_travel_once_as_long_as_the_node_can_remember_them() {
 
 #[test]
 fn a_backlog_of_many_large_values_has_short_batches() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.drops = |it| it.page().is_some_and(|page| page.size() > 800_000);
     cluster.while_away(EU, |cluster| {
         for key in (0..50).chain(0..50) {
@@ -116,7 +116,7 @@ fn a_scan_avoids_a_near_source_that_is_torn() {
 
 #[test]
 fn batches_that_pile_up_behind_a_third_region_are_a_stall() {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.cut(AP, EU);
     cluster.write(AP, "count", WriteOp::Add(1));
     cluster.run(1);
@@ -132,7 +132,7 @@ fn batches_that_pile_up_behind_a_third_region_are_a_stall() {
 
 #[test]
 fn a_removal_that_a_scan_brings_is_no_change_of_the_filled_region() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.write(US, "jobs", add_members(vec!["a".into()]));
     let removal = WriteOp::ChangeSet {
         add: Vec::new(),
@@ -146,7 +146,7 @@ fn a_removal_that_a_scan_brings_is_no_change_of_the_filled_region() {
 
 #[test]
 fn a_new_region_relays_nothing_until_it_is_filled() {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     let set_new = |cluster: &mut Cluster| {
         let now = Time(cluster.now);
         let ap = cluster.region(AP);
@@ -184,7 +184,7 @@ fn a_new_region_relays_nothing_until_it_is_filled() {
 #[test]
 fn a_new_region_logs_nothing_for_readers() {
     for (is_new, changes) in [(true, 0), (false, 1)] {
-        let mut cluster = upgraded(&[US, EU]);
+        let mut cluster = connected(&[US, EU]);
         cluster.write(US, "k", put("v"));
         cluster.run(1);
 
@@ -203,7 +203,7 @@ fn a_new_region_logs_nothing_for_readers() {
 #[test]
 fn a_new_region_does_not_wait_for_a_write_that_was_lost_with_another() {
     for incarnation in [0, 2] {
-        let mut cluster = upgraded(&[US, EU, AP]);
+        let mut cluster = connected(&[US, EU, AP]);
         let completeness = |it: &Cluster| {
             let replicator = &it.regions[&AP].replicator;
             replicator.completeness(Time(it.now), true, it.state(AP), |_| true)
@@ -253,7 +253,7 @@ fn a_scan_avoids_a_near_source_with_a_low_cap() {
 
 #[test]
 fn a_stall_is_reported_after_30_seconds_with_its_cause_until_it_ends() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.drops = |it| it.page().is_some();
     cluster.write(US, "k", put("v"));
     cluster.run(29);
@@ -273,7 +273,7 @@ fn a_stall_is_reported_after_30_seconds_with_its_cause_until_it_ends() {
 
 #[test]
 fn a_wrong_clock_is_a_stall_and_a_cut_is_none() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.region(US).skew = 3_600_000_000;
     cluster.write(US, "k", put("v"));
     cluster.run(31);

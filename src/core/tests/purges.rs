@@ -136,9 +136,6 @@ fn no_row_has_an_erased_name_or_value_after_random_writes_and_cuts() {
             ..LWW
         };
         let mut cluster = Cluster::new(&REGIONS, rules);
-        for id in REGIONS {
-            cluster.apply(id, &UPGRADE);
-        }
 
         cluster.cut(AP, EU);
         for _ in 0..60 {

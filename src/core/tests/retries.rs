@@ -41,7 +41,6 @@ fn field(cluster: &mut Cluster, name: &'static str) -> (Option<Bytes>, Option<i1
 #[test]
 fn another_write_with_the_same_key_is_denied() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(US, &UPGRADE);
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(first.unwrap().counter, Some(5));
     cluster.write(US, "k", WriteOp::Add(1));
@@ -73,7 +72,6 @@ fn another_write_with_the_same_key_is_denied() {
 #[test]
 fn a_retry_changes_nothing() {
     let mut cluster = Cluster::new(&[US], LWW);
-    cluster.apply(US, &UPGRADE);
     let change = || WriteOp::ChangeMap {
         put: vec![(Bytes::from("r"), Bytes::from("one"))],
         add: vec![(Bytes::from("n"), 1)],
@@ -93,7 +91,7 @@ fn a_retry_changes_nothing() {
 /// A response that was stored before the cluster version was raised does not know what was written.
 #[test]
 fn retries_may_span_an_upgrade() {
-    let mut cluster = Cluster::new(&[US], LWW);
+    let mut cluster = Cluster::at_version(&[US], LWW, 1);
     let first = attempt(&mut cluster, 1, WriteOp::Add(5));
     assert_eq!(attempt(&mut cluster, 1, WriteOp::Add(6)), first);
     cluster.apply(US, &UPGRADE);

@@ -1,19 +1,13 @@
-//! Streams, scans and comparisons of ranges, as of cluster version 9.
+//! Streams, scans and comparisons of ranges.
 
 use super::*;
 use crate::replicate::{LinkLoad, LinkState, StreamItem, StreamMessage};
-use crate::state::{ScanCursor, ScannedSlices, StagingLimits, StagingMode};
+use crate::state::{ScanCursor, ScannedSlices};
 use crate::{Collection, Duration};
 
-pub(super) fn upgraded(ids: &[RegionId]) -> Cluster {
-    at_version(ids, crate::CLUSTER_VERSION)
-}
-
-pub(super) fn at_version(ids: &[RegionId], cluster_version: u16) -> Cluster {
+/// Regions that have subscribed to each other's changes.
+pub(super) fn connected(ids: &[RegionId]) -> Cluster {
     let mut cluster = Cluster::new(ids, LWW);
-    for &id in ids {
-        cluster.apply(id, &Command::Raise { cluster_version });
-    }
     cluster.run(1);
     cluster
 }
@@ -22,20 +16,6 @@ pub(super) fn sized(bytes: usize) -> WriteOp {
     WriteOp::Put {
         value: vec![7; bytes].into(),
         context: None,
-    }
-}
-
-/// As in a region that stages nothing.
-fn receive(inbound: Inbound) -> Command {
-    let limits = StagingLimits {
-        mode: StagingMode::default(),
-        step_bytes: u64::MAX,
-        outline_bytes_min: 0,
-    };
-    Command::Receive {
-        inbound,
-        rules: LWW,
-        limits,
     }
 }
 
@@ -83,7 +63,7 @@ impl Cluster {
     }
 
     /// Delivers what is in flight, and nothing that this causes.
-    fn hop(&mut self) {
+    pub(super) fn hop(&mut self) {
         self.now += 75_000;
         for id in Vec::from_iter(self.regions.keys().copied()) {
             self.tick(id);
@@ -134,7 +114,7 @@ impl Cluster {
 
 #[test]
 fn a_batch_on_a_slow_link_is_sent_once() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.cut(US, EU);
     cluster.write(US, "k", sized(500_000));
     cluster.run(30);
@@ -147,7 +127,7 @@ fn a_batch_on_a_slow_link_is_sent_once() {
 
 #[test]
 fn a_lost_last_batch_is_noticed() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.drops = is_changes;
     cluster.write(US, "k", put("v"));
     cluster.tick(US);
@@ -159,7 +139,7 @@ fn a_lost_last_batch_is_noticed() {
 
 #[test]
 fn a_refused_backlog_does_not_fill_the_link() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.region(US).skew = 20_000_000;
     for key in 0..10 {
         cluster.fill(US, key..=key, 300_000);
@@ -175,7 +155,7 @@ fn a_refused_backlog_does_not_fill_the_link() {
 
 #[test]
 fn a_record_that_changes_often_in_a_cut_travels_once_also_through_a_relay() {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.cut(US, AP);
     cluster.cut(AP, US);
     cluster.while_away(EU, |cluster| {
@@ -198,7 +178,7 @@ fn a_record_that_changes_often_in_a_cut_travels_once_also_through_a_relay() {
 
 #[test]
 fn an_outline_of_a_missing_version_is_refused() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.write(US, "k", put("v"));
     cluster.tick(US);
 
@@ -206,13 +186,13 @@ fn an_outline_of_a_missing_version_is_refused() {
     let mut page = sent.find_map(RegionMessage::page).unwrap().clone();
     let (key, record) = page.records.remove(0);
     let outlines = vec![(key, record.unwrap().outline().unwrap())];
-    let merge = receive(Inbound::Changes(page, outlines));
+    let merge = cluster.receive(Inbound::Changes(page, outlines));
     assert_eq!(cluster.apply(EU, &merge), Reply::Ignored);
 }
 
 #[test]
 fn a_scan_sends_only_what_the_region_lacks() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.fill(US, 0..20_000, 100);
     cluster.run(1);
     cluster.while_away(EU, |cluster| {
@@ -228,7 +208,7 @@ fn a_scan_sends_only_what_the_region_lacks() {
 
 /// EU is halfway through a scan of 2 MB from AP, which is nearer than US.
 pub(super) fn half_scanned() -> Cluster {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.settings.page_bytes_max = 20_000;
     cluster.settings.pages_in_flight_max = 2;
     cluster.elect(US);
@@ -283,7 +263,7 @@ fn a_scan_with_a_gap_is_ignored() {
         sender: cluster.state(US).coverage.clone(),
     });
     assert_eq!(
-        cluster.apply(EU, &receive(Inbound::Scan(batch))),
+        cluster.apply(EU, &cluster.receive(Inbound::Scan(batch))),
         Reply::Ignored
     );
 }
@@ -291,7 +271,7 @@ fn a_scan_with_a_gap_is_ignored() {
 /// There are more of them than one command examines.
 #[test]
 fn a_scan_deletes_records_whose_tombstones_are_collected() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.fill(US, 0..10_000, 10);
     cluster.run(1);
     let old_disk = cluster.region(EU).store.clone();
@@ -314,22 +294,11 @@ fn a_scan_deletes_records_whose_tombstones_are_collected() {
     );
 }
 
-#[test]
-fn a_change_that_is_too_large_for_a_batch_comes_by_a_scan_at_version_9() {
-    let mut cluster = at_version(&[US, EU], 9);
-    cluster.fill(US, 0..180, 100_000);
-    cluster.write(US, "later", put("v"));
-    cluster.run(2);
-
-    assert!(cluster.has_converged());
-    assert_eq!((cluster.adoptions, cluster.unsendable_reads), (1, 1));
-}
-
 /// `STERNA_KEYS` sets the size.
 #[test]
 fn digests_find_one_key_in_a_hundred() {
     let keys = std::env::var("STERNA_KEYS").map_or(50_000, |it| it.parse().unwrap());
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.fill(US, 0..keys, 32);
     cluster.run(3);
 
@@ -340,7 +309,7 @@ fn digests_find_one_key_in_a_hundred() {
 
 #[test]
 fn digests_find_one_member_of_a_large_set() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     let members = (0..100_000).map(|number| format!("member-{number}").into());
     cluster.write(US, "set", add_members(members.collect()));
     cluster.run(3);
@@ -354,7 +323,7 @@ fn digests_find_one_member_of_a_large_set() {
 
 #[test]
 fn a_comparison_goes_on_after_lost_answers() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.write(US, "k", put("v"));
     cluster.run(1);
     cluster.lose_record(EU, &record_key("k", Element::Value));
@@ -378,7 +347,7 @@ fn a_comparison_goes_on_after_lost_answers() {
 #[test]
 fn a_backlog_takes_a_detour_around_a_full_link_but_not_around_a_cap() {
     for (load, takes_detour) in [(LinkLoad::Full(1_000), true), (LinkLoad::Capped, false)] {
-        let mut cluster = upgraded(&[US, EU, AP]);
+        let mut cluster = connected(&[US, EU, AP]);
         cluster.settings.page_bytes_max = 1;
         cluster.settings.pages_in_flight_max = 1;
         cluster.elect(US);
@@ -395,7 +364,7 @@ fn a_backlog_takes_a_detour_around_a_full_link_but_not_around_a_cap() {
 
 #[test]
 fn the_lag_falls_while_the_backlog_of_a_cut_drains() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.settings.page_bytes_max = 1;
     cluster.settings.pages_in_flight_max = 1;
     cluster.elect(US);
@@ -434,31 +403,29 @@ impl Cluster {
         let batch = self
             .state(US)
             .scan_batch(PARTITION, 1, query, &self.regions[&US].store);
-        receive(Inbound::Scan(Box::new(batch.unwrap())))
+        self.receive(Inbound::Scan(Box::new(batch.unwrap())))
     }
 }
 
 #[test]
 fn a_deleted_key_does_not_come_back_behind_the_cursor() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     let empty_disk = cluster.region(EU).store.clone();
     cluster.write(US, "k", put("v"));
-    cluster.tick(US);
-    let mut sent = cluster.in_flight[&(US, EU)].iter();
-    let page = sent.find_map(RegionMessage::page).unwrap().clone();
+    let write = cluster.batch(US, EU);
     cluster.write(US, "k", DELETE);
     cluster.run(10);
 
     // A region with old disks relays the write after the scan has passed its key.
     cluster.open(EU, &[US, EU], empty_disk);
     cluster.apply(EU, &cluster.first_scan_batch());
-    cluster.apply(EU, &Command::Merge { page, rules: LWW });
+    cluster.apply(EU, &write);
     assert!(cluster.values(EU, "k").is_empty());
 }
 
 #[test]
 fn neither_a_repeated_batch_nor_a_new_incarnation_restarts_a_scan() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.while_away(EU, |cluster| {
         cluster.write(US, "k", sized(100_000));
         cluster.truncate_logs();
@@ -474,7 +441,7 @@ fn neither_a_repeated_batch_nor_a_new_incarnation_restarts_a_scan() {
 
 #[test]
 fn a_long_backlog_starts_no_comparison_on_either_side() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.drops = |it| matches!(it, RegionMessage::Stream(_));
     cluster.write(US, "k", put("v"));
     cluster.run(700);
@@ -486,7 +453,7 @@ fn a_long_backlog_starts_no_comparison_on_either_side() {
 
 #[test]
 fn a_late_status_of_the_old_protocol_repeats_nothing() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     let late = cluster.region(US).replicator.status(EU).unwrap().clone();
     cluster.write(US, "k", sized(100_000));
     cluster.run(1);
@@ -500,7 +467,7 @@ fn a_late_status_of_the_old_protocol_repeats_nothing() {
 
 #[test]
 fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.settings.page_bytes_max = 10_000;
     cluster.settings.pages_in_flight_max = 1;
     cluster.elect(US);
@@ -529,7 +496,7 @@ fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
 
 #[test]
 fn a_scan_that_a_log_has_overtaken_is_forgotten() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.fill(US, 0..20, 100_000);
     cluster.apply(EU, &cluster.first_scan_batch());
     assert!((ScanCursor::START..ScanCursor::End).contains(&cluster.state(EU).scan_cursor()));
@@ -627,7 +594,7 @@ fn a_scan_that_leaves_out_slices_which_the_region_has_lost_is_ignored() {
         batch.scanned = cluster.state(EU).scanned.clone();
     }
 
-    let empty_disk = upgraded(&[US, EU, AP]).region(EU).store.clone();
+    let empty_disk = connected(&[US, EU, AP]).region(EU).store.clone();
     cluster.open(EU, &[US, EU, AP], empty_disk);
     assert_eq!(cluster.apply(EU, &scan), Reply::Ignored);
     assert_ne!(
@@ -638,7 +605,7 @@ fn a_scan_that_leaves_out_slices_which_the_region_has_lost_is_ignored() {
 
 #[test]
 fn two_regions_in_a_scan_do_not_compare_their_records() {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.drops = |it| matches!(it, RegionMessage::Stream(_));
     cluster.while_away(US, |cluster| {
         cluster.fill(US, 0..20, 100_000);
@@ -658,7 +625,7 @@ fn two_regions_in_a_scan_do_not_compare_their_records() {
 
 #[test]
 fn a_new_connection_does_not_repeat_a_batch_whose_acknowledgement_was_lost() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.cut(EU, US);
     cluster.write(US, "k", sized(100_000));
     cluster.run(1);
@@ -673,7 +640,7 @@ fn a_new_connection_does_not_repeat_a_batch_whose_acknowledgement_was_lost() {
 
 #[test]
 fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
-    let mut cluster = upgraded(&[US, EU, AP]);
+    let mut cluster = connected(&[US, EU, AP]);
     cluster.while_away(EU, |it| it.fill(US, 0..1, 100_000));
     cluster.cut(US, EU);
     cluster.hop_until(|it| it.regions[&EU].replicator.is_reachable(Time(it.now), AP));
@@ -688,7 +655,7 @@ fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
 
 #[test]
 fn a_set_that_is_cleared_while_a_scan_is_in_it_does_not_stay_in_part() {
-    let mut cluster = upgraded(&[US, EU]);
+    let mut cluster = connected(&[US, EU]);
     cluster.settings.staged_bytes_max = 0;
     cluster.elect(EU);
     cluster.settings.page_bytes_max = 1_000;

@@ -1,6 +1,6 @@
 //! A region that catches up shows only states that have existed.
 
-use super::streams::upgraded;
+use super::streams::connected;
 use super::*;
 use crate::Duration;
 
@@ -8,7 +8,7 @@ const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Regions whose batches have one transaction each.
 fn bank(ids: &[RegionId], staged_bytes_max: u64) -> Cluster {
-    let mut cluster = upgraded(ids);
+    let mut cluster = connected(ids);
     cluster.settings.page_bytes_max = 1;
     cluster.settings.pages_in_flight_max = 2;
     cluster.settings.staged_bytes_max = staged_bytes_max;
