@@ -127,22 +127,3 @@ fn a_node_is_ready_only_when_it_has_applied_what_it_has_missed() {
     let view = cluster.view_of(C);
     assert!(view.is_available() && view.catching_up.is_empty());
 }
-
-/// It was away until its entries were given up, and returns with a release that reports no positions.
-#[test]
-fn the_log_is_kept_for_a_node_that_was_rolled_back() {
-    let (mut cluster, (disk, store)) = with_absent_node();
-    cluster.overflow_logs(A);
-    cluster.advance(31 * SECOND);
-
-    cluster.is_held = |message| message.is_left_out_at(9);
-    cluster.start_on(C, disk, store);
-    cluster.connect(A, C);
-    cluster.advance(31 * SECOND);
-    assert_eq!(copies(&cluster), 1);
-
-    let absent = cluster.stop(C);
-    cluster.fill(A);
-    come_back(&mut cluster, absent);
-    assert_eq!(copies(&cluster), 1);
-}

@@ -1,9 +1,9 @@
 //! Leaders that gather on one node under many small writes.
 
 use super::*;
+use crate::KeyspaceKind;
 use crate::node::ColocationChange;
 use crate::node::cluster::Colocation;
-use crate::{CLUSTER_VERSION, KeyspaceKind};
 
 /// The tests write so many entries in a second that counts as full.
 const ENTRIES: u64 = 10;
@@ -14,7 +14,6 @@ const COLOCATED: [NodeId; 3] = [A, A, A];
 fn start(edit: impl Fn(&mut Layout)) -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
     let layout = &mut cluster.layout;
-    layout.cluster_version = CLUSTER_VERSION;
     for (id, nodes) in [(2, [B, C, A]), (3, [C, A, B])] {
         let mut keyspace = layout.keyspaces[&PARTITION.keyspace].clone();
         keyspace.replicas = [(0, [(US, nodes.to_vec())].into())].into();
@@ -219,13 +218,13 @@ fn add_region(layout: &mut Layout) {
 }
 
 #[test]
-fn the_leaders_of_a_keyspace_with_other_regions_gather_once_the_upgrade_is_finished() {
-    for (version, expected) in [(10, [A, A, C]), (11, COLOCATED)] {
+fn the_leaders_of_a_keyspace_with_other_regions_gather_too() {
+    for version in [CLUSTER_VERSION_MIN, CLUSTER_VERSION] {
         let cluster = &mut start(|layout| {
             add_region(layout);
             layout.cluster_version = version;
         });
-        assert_eq!(load(cluster, ENTRIES, 10), expected);
+        assert_eq!(load(cluster, ENTRIES, 10), COLOCATED);
     }
 }
 
@@ -308,10 +307,7 @@ fn a_leader_stays_while_held_writes_would_run_out_of_time() {
 }
 
 #[test]
-fn leaders_stay_spread_in_a_larger_region_and_before_the_upgrade_is_finished() {
+fn leaders_stay_spread_in_a_larger_region() {
     let larger = &mut start(|layout| layout.nodes.extend([(D, US)]));
     assert_eq!(load(larger, ENTRIES, 10), SPREAD);
-
-    let older = &mut start(|layout| layout.cluster_version = 9);
-    assert_eq!(load(older, ENTRIES, 10), SPREAD);
 }

@@ -14,7 +14,6 @@ const ELSEWHERE: Outcome = Outcome::Refused(Refusal::KeyspaceElsewhere);
 /// The layout of `A`. [`SECRET`] is confined to the regions of `A` and `B`, and `C` is outside.
 fn layout() -> Layout {
     Layout {
-        cluster_version: crate::CLUSTER_VERSION,
         nodes: [(A, US), (B, EU), (C, AP)].into(),
         confined: [(SECRET, [US, EU].into())].into(),
         ..Cluster::down(&[A]).layout

@@ -6,6 +6,7 @@ use crate::evaluation::{
     Access, Awaited, CommandBatch, Evaluated, Job, Jobs, Statement, Task, TaskOutcome,
     TrackingHints, Wanted,
 };
+use crate::model::time::micros;
 use crate::node::requests::SEND_AGAIN;
 
 pub(super) const TASKS: PartitionId = PartitionId {
@@ -21,7 +22,6 @@ const FAILED: Outcome = Outcome::Unavailable(Unavailable::NoLeader);
 /// Starts nodes with a keyspace for command batches. The first of each region leads.
 pub(super) fn start(us: &[NodeId], eu: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(us);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.extend(eu.iter().map(|id| (*id, EU)));
     let mut regions = BTreeMap::from([(US, us.to_vec()), (EU, eu.to_vec())]);
     regions.retain(|_, nodes| !nodes.is_empty());
@@ -45,6 +45,15 @@ pub(super) fn batch() -> CommandBatch {
         may_wait: false,
         statements: [statement].into(),
     }
+}
+
+fn commands(batch: CommandBatch) -> Operation {
+    Operation::Task(0, Box::new(Task::commands(batch)))
+}
+
+/// How long a leader may work on a command batch after its deadline, in microseconds.
+pub(super) fn grace() -> u64 {
+    micros(commands(batch()).grace())
 }
 
 /// This many command batches have only read.
@@ -73,7 +82,7 @@ pub(super) fn adds(count: usize) -> Evaluation {
 
 impl Cluster {
     pub(super) fn send_batch(&mut self, id: NodeId) -> RequestId {
-        self.request(id, Operation::Evaluate(Box::new(batch())))
+        self.request(id, commands(batch()))
     }
 
     /// Sends a command batch that may wait.
@@ -82,7 +91,7 @@ impl Cluster {
             may_wait: true,
             ..batch()
         };
-        self.request(id, Operation::Evaluate(Box::new(batch)))
+        self.request(id, commands(batch))
     }
 
     /// Sends a command batch that finds nothing to take from a key.
@@ -199,7 +208,7 @@ fn a_large_round_does_not_wait_for_more_tasks() {
         statements,
         ..batch()
     };
-    cluster.request(A, Operation::Evaluate(Box::new(large)));
+    cluster.request(A, commands(large));
     assert_eq!(cluster.machine(A).rounds.len(), 1);
 }
 
@@ -366,7 +375,7 @@ fn a_proposed_batch_that_times_out_is_unknown() {
     cluster.timeout = 100 * MILLISECOND;
     let request = cluster.send_batch(A);
     cluster.evaluate(A, adds(1));
-    cluster.advance(200 * MILLISECOND);
+    cluster.advance(grace() + 200 * MILLISECOND);
     assert_eq!(cluster.outcome(request), Some(Outcome::Unknown));
     cluster.resume_writer(A);
     assert_eq!(cluster.counter(A), 1);
@@ -394,25 +403,11 @@ fn a_queued_batch_that_times_out_is_never_evaluated() {
     let mut cluster = start(&[A], &[]);
     cluster.timeout = 100 * MILLISECOND;
     let (slow, queued) = (cluster.send_batch(A), cluster.send_batch(A));
-    cluster.advance(200 * MILLISECOND);
+    cluster.advance(grace() + 200 * MILLISECOND);
     assert_eq!(cluster.outcome(queued), Some(FAILED));
     cluster.evaluate(A, adds(1));
     assert_eq!(cluster.outcome(slow), Some(DONE));
     assert!(cluster.machine(A).rounds.is_empty());
-}
-
-/// Below cluster version 8, its node gives it up, and its client asks again.
-#[test]
-fn a_batch_that_waits_takes_nothing_after_its_deadline() {
-    let mut cluster = start(&[A, B, C], &[]);
-    let config = &mut cluster.machine(B).node.context.config;
-    config.layout.cluster_version = 7;
-    cluster.timeout = 100 * MILLISECOND;
-    let request = cluster.send_blocking(B);
-    cluster.advance(SECOND);
-    assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
-    cluster.evaluate(A, adds(1));
-    assert_eq!(cluster.counter(A), 0);
 }
 
 #[test]
@@ -638,6 +633,7 @@ fn a_load_ends_when_the_last_of_its_tasks_has_timed_out() {
     let second = cluster.send_batch(A);
     cluster.evaluate(A, loading(vec![DEFERRED]));
     cluster.evaluate(A, loading(vec![DEFERRED]));
+    cluster.advance(grace());
     for (request, cancelled) in [(first, vec![]), (second, vec![LOAD])] {
         cluster.advance(2 * SECOND);
         assert_eq!(
@@ -752,19 +748,13 @@ fn those_that_have_waited_longest_are_woken_first_and_keep_their_places() {
 fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let task = Operation::Task(0, Box::new(Task::commands(batch())));
-    let (slow, old) = (cluster.request(B, task), cluster.send_batch(B));
+    let slow = cluster.send_batch(B);
     cluster.pause_writer(A);
     cluster.deliver_messages();
-    while !cluster.machine(A).rounds.is_empty() {
-        let count = cluster.machine(A).rounds[0].1.tasks.len();
-        cluster.evaluate(A, adds(count));
-    }
+    cluster.evaluate(A, adds(1));
+
     cluster.advance(20 * SECOND);
-    assert_eq!(
-        (cluster.outcome(slow), cluster.outcome(old)),
-        (None, Some(Outcome::Unknown))
-    );
+    assert_eq!(cluster.outcome(slow), None);
     cluster.resume_writer(A);
     assert_eq!(cluster.outcome(slow), Some(DONE));
 }
@@ -773,7 +763,7 @@ fn a_leader_that_works_on_commands_has_more_time_than_their_request_allows() {
 fn committed_commands_are_answered_by_a_former_leader_that_applies_them_slowly() {
     let mut cluster = start(&[A, B, C], &[]);
     cluster.timeout = 2 * SECOND;
-    let request = cluster.request(A, Operation::Task(0, Box::new(Task::commands(batch()))));
+    let request = cluster.send_batch(A);
     cluster.pause_writer(A);
     cluster.evaluate(A, adds(1));
     cluster.replace_leader();
@@ -862,7 +852,7 @@ fn a_command_that_has_waited_at_the_leader_follows_a_handover() {
     for asked in [A, B, C] {
         let mut cluster = start(&[A, B, C], &[]);
         cluster.timeout = SECOND;
-        let request = cluster.request(asked, Operation::Task(0, Box::new(Task::commands(batch()))));
+        let request = cluster.send_batch(asked);
         cluster.deliver_messages();
         cluster.machine(A).runs_jobs = true;
         cluster.evaluate(A, loading(vec![DEFERRED]));
@@ -899,7 +889,7 @@ fn a_command_that_has_waited_at_a_busy_leader_is_still_repeated_when_that_ends()
             cluster.machine(B).node.context.config.may_write = |_| false;
         }
         cluster.timeout = 2 * SECOND;
-        let request = cluster.request(B, Operation::Task(0, Box::new(Task::commands(batch()))));
+        let request = cluster.send_batch(B);
         cluster.advance(5 * SECOND);
 
         cluster.machines.remove(&A);
@@ -923,7 +913,7 @@ fn a_former_leader_waits_longer_for_the_fate_of_its_commands_if_syncs_are_slow()
         };
         cluster.input(A, Input::DiskReading(reading));
 
-        let write = cluster.request(A, Operation::Task(0, Box::new(Task::commands(batch()))));
+        let write = cluster.send_batch(A);
         cluster.cut(A, &[B, C]);
         cluster.evaluate(A, adds(1));
 

@@ -1,14 +1,10 @@
 //! Requests that come late, and answers that do.
 
 use super::evaluations::{
-    DEFERRED, adds, blocks_on, loading, reads, send_blocking_since, start, with_results,
+    DEFERRED, adds, blocks_on, grace, loading, reads, send_blocking_since, start, with_results,
 };
 use super::*;
 use crate::evaluation::TaskOutcome;
-
-fn is_forward(message: &Message) -> bool {
-    matches!(message, Message::Forward(_) | Message::Traceable(..))
-}
 
 impl Cluster {
     /// The link between B and the leader A loses its packets, until B has given up what it has sent. Returns those messages.
@@ -30,18 +26,10 @@ impl Cluster {
     }
 }
 
-pub(super) fn of_values() -> Cluster {
-    let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    cluster.start_all(&[A, B, C]);
-    cluster.advance(4 * SECOND);
-    cluster
-}
-
 #[test]
 fn a_write_that_was_given_up_does_not_follow_a_later_one() {
     for restarts in [false, true] {
-        let mut cluster = of_values();
+        let mut cluster = Cluster::new(&[A, B, C]);
         cluster.must_put(B, "k", "first");
         let late = cluster.stall(|cluster| cluster.put(B, "k", "old"));
         if restarts {
@@ -117,7 +105,6 @@ fn a_blocking_command_on_a_busy_leader_gets_what_it_has_taken() {
 #[test]
 fn a_late_goodbye_repeats_nothing_that_the_next_process_has_got() {
     let mut cluster = Cluster::down(&[A]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.insert(D, US);
     cluster.start_all(&[A, D]);
     cluster.advance(3 * SECOND);
@@ -157,7 +144,7 @@ fn a_late_goodbye_repeats_nothing_that_the_next_process_has_got() {
 
 #[test]
 fn sessions_work_after_most_clocks_were_ahead() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     for skew in [7_200 * SECOND.cast_signed(), 0] {
         [A, B]
             .into_iter()
@@ -208,7 +195,6 @@ fn the_survivor_with_the_newest_log_recovers_a_group() {
 fn recover_with_one_behind(disk_of_b: DiskId) {
     let all = [A, B, C, D, E];
     let mut cluster = Cluster::down(&all);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     all.into_iter().for_each(|id| cluster.start(id));
     cluster.advance(4 * SECOND);
     let behind = cluster.stop(A);
@@ -236,7 +222,7 @@ fn a_command_that_was_evaluated_during_a_pause_is_not_begun_again() {
     let mut cluster = start(&[A], &[]);
     cluster.timeout = SECOND;
     let request = cluster.send_batch(A);
-    cluster.now += 3 * SECOND;
+    cluster.now += grace() + 3 * SECOND;
     cluster.send_batch(A);
     cluster.evaluate(A, with_results(vec![DEFERRED]));
     assert_eq!(cluster.evaluate(A, reads(1)).tasks.len(), 1);

@@ -1,17 +1,12 @@
 //! Keyspaces that are created while a node is down.
 
 use super::*;
-use crate::CLUSTER_VERSION;
 
 const NEW: KeyspaceId = KeyspaceId(2);
 
 /// Three nodes, of which `C` is down. Also returns its disk.
-fn without_c(cluster_version: u16) -> (Cluster, DiskId, Memory) {
-    let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.cluster_version = cluster_version;
-    cluster.start_all(&[A, B, C]);
-    cluster.advance(4 * SECOND);
-
+fn without_c() -> (Cluster, DiskId, Memory) {
+    let mut cluster = Cluster::new(&[A, B, C]);
     let (disk, store) = cluster.stop(C);
     (cluster, disk, store)
 }
@@ -35,7 +30,7 @@ fn create(cluster: &mut Cluster, named: &[NodeId]) {
 #[test]
 fn a_majority_begins_a_keyspace_and_the_absent_member_joins() {
     for named in [&[A, B, C][..], &[A, B]] {
-        let (mut cluster, disk, store) = without_c(CLUSTER_VERSION);
+        let (mut cluster, disk, store) = without_c();
         create(&mut cluster, named);
         cluster.must_put(A, "k", "v");
         assert!(
@@ -57,7 +52,7 @@ fn a_majority_begins_a_keyspace_and_the_absent_member_joins() {
 
 #[test]
 fn a_new_disk_founds_no_rival_group() {
-    let (mut cluster, disk_of_c, store_of_c) = without_c(CLUSTER_VERSION);
+    let (mut cluster, disk_of_c, store_of_c) = without_c();
     create(&mut cluster, &[A, B, C]);
     cluster.must_put(A, "k", "v");
 
@@ -78,7 +73,7 @@ fn a_new_disk_founds_no_rival_group() {
 
 #[test]
 fn without_founders_a_keyspace_waits_for_all_nodes_and_the_others_stay_ready() {
-    let (mut cluster, disk, store) = without_c(10);
+    let (mut cluster, disk, store) = without_c();
     create(&mut cluster, &[]);
 
     let view = cluster.view_of(A);
@@ -93,7 +88,7 @@ fn without_founders_a_keyspace_waits_for_all_nodes_and_the_others_stay_ready() {
 
 #[test]
 fn wiped_nodes_are_not_ready_even_if_all_keyspaces_are_new() {
-    let (mut cluster, ..) = without_c(CLUSTER_VERSION);
+    let (mut cluster, ..) = without_c();
     create(&mut cluster, &[A, B, C]);
     cluster.layout.keyspaces.remove(&PARTITION.keyspace);
 

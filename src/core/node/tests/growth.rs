@@ -4,7 +4,7 @@ use super::*;
 use crate::growth::{Copier, Step};
 use crate::node::Growth;
 use crate::state::growth::{CopyPosition, GrowthData, GrowthRequest, PageQuery};
-use crate::{CLUSTER_VERSION, KeyspaceKind, Refusal, VersionVector};
+use crate::{KeyspaceKind, Refusal, VersionVector};
 
 const REFUSED: Option<Outcome> = Some(Outcome::Unavailable(Unavailable::Growing));
 
@@ -121,10 +121,7 @@ const GROWN: KeyspaceId = KeyspaceId(2);
 
 #[test]
 fn a_growth_without_room_gives_its_space_back_while_clients_write() {
-    let mut cluster = Cluster::down(&[A]);
-    cluster.layout.cluster_version = CLUSTER_VERSION;
-    cluster.start(A);
-    cluster.advance(4 * SECOND);
+    let mut cluster = Cluster::new(&[A]);
     cluster.must_put(A, "k", "before");
 
     let layout = &mut cluster.layout;
@@ -192,7 +189,7 @@ fn stranded(told: &[NodeId], cluster_version: u16) -> Cluster {
 
 impl Cluster {
     /// Sends a request for any keyspace, and waits a second for its outcome.
-    fn call(&mut self, node: NodeId, request: Request) -> Outcome {
+    pub(super) fn call(&mut self, node: NodeId, request: Request) -> Outcome {
         self.last_request += 1;
         let id = RequestId(self.last_request);
         let (request, arrived, deadline) =
@@ -256,7 +253,7 @@ impl Cluster {
 
 #[test]
 fn a_child_serves_only_when_it_has_the_writes_of_a_stranded_parent() {
-    let mut cluster = stranded(&[A, B, C], 1);
+    let mut cluster = stranded(&[A, B, C], CLUSTER_VERSION_MIN);
     assert_eq!(cluster.grown_value(), None);
     let (a, b) = (cluster.stop(A), cluster.stop(B));
     cluster.restart(C);
@@ -278,7 +275,7 @@ fn a_child_serves_only_when_it_has_the_writes_of_a_stranded_parent() {
 
 #[test]
 fn a_stranded_parent_stays_until_the_layout_forgets_it() {
-    let mut cluster = stranded(&[A, B, C], 1);
+    let mut cluster = stranded(&[A, B, C], CLUSTER_VERSION_MIN);
     for is_stranded in [true, false] {
         cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
         cluster.advance(4 * SECOND);
@@ -320,7 +317,7 @@ fn a_round_ends_when_its_keyspace_goes() {
         .get_mut(&PARTITION.keyspace)
         .unwrap();
     keyspace.replicas = BTreeMap::from([(PartitionId::ONLY, BTreeMap::from([(US, vec![A])]))]);
-    cluster.layout.cluster_version = 4;
+    cluster.layout.cluster_version = CLUSTER_VERSION_MIN;
     cluster.start(A);
     cluster.advance(5 * SECOND);
     let (partition, batch) = (cluster.partition(), cluster.send_batch(A));

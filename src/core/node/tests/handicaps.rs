@@ -5,7 +5,6 @@ use super::*;
 fn start() -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
     cluster.place(EU, &[D]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.start_all(&[A, B, C, D]);
     connect(&mut cluster);
     cluster.advance(15 * SECOND);

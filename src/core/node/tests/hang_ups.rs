@@ -3,7 +3,6 @@
 use super::evaluations::{reads, start};
 use super::slow_disks::{STEP, SlowCluster};
 use super::*;
-use crate::Feature;
 use crate::evaluation::{Access, CommandBatch, Statement, Task, TrackingHints};
 use crate::node::requests::HANG_UPS_MIN;
 
@@ -258,19 +257,4 @@ fn the_commands_of_a_few_clients_that_hang_up_still_run() {
         assert_eq!((tally.dropped, tally.wasted), expected);
         assert_eq!(region.take_tally(Habit::Patient).served.len(), 200);
     }
-}
-
-/// They could not decode the reports. Without those, the leader soon works only for clients that have gone.
-#[test]
-fn all_commands_run_in_order_while_nodes_of_the_last_release_may_take_part() {
-    let mut region = Region::new();
-    for id in [A, B, C] {
-        let node = &mut region.slow.cluster.machine(id).node;
-        node.context.config.layout.cluster_version = Feature::ClientStatuses.cluster_version() - 1;
-    }
-
-    region.run(10, &[(IMPATIENT, 2 * CAPACITY)]);
-    let tally = region.take_tally(IMPATIENT);
-    assert_eq!(tally.dropped, 0);
-    assert!(tally.wasted > 4 * CAPACITY, "{}", tally.wasted);
 }

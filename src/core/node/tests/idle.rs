@@ -17,7 +17,6 @@ fn an_idle_leader_seldom_begins_a_round() {
 fn rounds_in_ten_seconds(index: u16) -> usize {
     let partition = PartitionId { index, ..PARTITION };
     let mut cluster = Cluster::down(&[A]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     let keyspace = cluster.layout.keyspaces.get_mut(&partition.keyspace);
     keyspace.unwrap().replicas = BTreeMap::from([(index, BTreeMap::from([(US, vec![A])]))]);
     cluster.start(A);

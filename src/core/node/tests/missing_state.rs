@@ -14,11 +14,7 @@ fn is_missing(report: &Report) -> bool {
 impl Cluster {
     /// Three nodes whose logs no longer begin with the first entry.
     fn with_compacted_logs() -> Self {
-        let mut cluster = Self::down(&[A, B, C]);
-        cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-        cluster.start_all(&[A, B, C]);
-        cluster.advance(4 * SECOND);
-
+        let mut cluster = Self::new(&[A, B, C]);
         cluster.must_put(A, "old", "v");
         cluster.fill(A);
         cluster.advance(SECOND);

@@ -18,7 +18,9 @@ mod idle;
 mod limits;
 mod logs;
 mod lost;
+mod migration;
 mod missing_state;
+mod old_data;
 mod outcomes;
 mod overload;
 mod pauses;
@@ -28,11 +30,13 @@ mod rebalance;
 mod region_clocks;
 mod regions;
 mod requests;
+mod rising;
 mod slow_disks;
 mod snapshots;
 mod stages;
 mod stops;
 mod strong;
+mod upgrades;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,7 +51,8 @@ use crate::replicate::Settings;
 use crate::request::{Data, Operation, Outcome, ReadWhat, Request, Unavailable, WhenBehind};
 use crate::state::Written;
 use crate::{
-    Consistency, Duration, KeyspaceId, Memory, Rules, Session, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Consistency, Duration, KeyspaceId, Memory, Rules,
+    Session, Timestamp, Wall, Write, WriteOp,
 };
 
 const A: NodeId = NodeId(1);
@@ -131,6 +136,10 @@ fn put(key: &str, value: impl Into<Bytes>) -> Write {
     Write::new(key.to_owned().into(), WriteOp::Put { value, context })
 }
 
+fn is_forward(message: &Message) -> bool {
+    matches!(message, Message::Forward(_) | Message::Traceable(..))
+}
+
 impl Cluster {
     /// Starts these nodes, which hold one partition. The first is the preferred leader.
     fn new(nodes: &[NodeId]) -> Self {
@@ -139,6 +148,15 @@ impl Cluster {
         // The preferred leader takes over when it has been up for three seconds.
         cluster.advance(4 * SECOND);
         assert_eq!(cluster.leader(), Some(nodes[0]));
+        cluster
+    }
+
+    /// Like [`Cluster::new`], at the cluster version of the previous release.
+    fn before_upgrade(nodes: &[NodeId]) -> Self {
+        let mut cluster = Self::down(nodes);
+        cluster.layout.cluster_version = CLUSTER_VERSION_MIN;
+        cluster.start_all(nodes);
+        cluster.advance(4 * SECOND);
         cluster
     }
 
@@ -171,7 +189,7 @@ impl Cluster {
         };
         let layout = Layout {
             epoch: 0,
-            cluster_version: 1,
+            cluster_version: CLUSTER_VERSION,
             me: A,
             region: US,
             nodes: nodes.iter().map(|node| (*node, US)).collect(),
@@ -579,6 +597,12 @@ impl Cluster {
 
     fn view_of(&self, id: NodeId) -> View {
         self.machines[&id].node.view(present(self.now, 0))
+    }
+
+    /// The cluster version by whose rules a node applies the next entry.
+    fn version_of(&self, id: NodeId) -> u16 {
+        let applied = self.machines[&id].node.applied(self.partition());
+        applied.expect("a partition").state.cluster_version
     }
 
     /// Writes until the leader compacts its log.

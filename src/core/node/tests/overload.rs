@@ -74,7 +74,6 @@ fn start(us: &[NodeId], eu: &[NodeId]) -> SlowCluster {
     }
     let keyspaces = &mut cluster.layout.keyspaces;
     keyspaces.insert(QUIET, keyspaces[&PARTITION.keyspace].clone());
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.timeout = 5 * SECOND;
 
     cluster.start_all(&[us, eu].concat());

@@ -1,7 +1,6 @@
 //! Forwarded requests during pauses and one-way cuts.
 
 use super::evaluations::{reads, start};
-use super::fences::of_values;
 use super::*;
 
 /// A stopped process, and the messages that wait for it.
@@ -41,7 +40,6 @@ impl Cluster {
 /// D has no replica.
 fn with_four_nodes() -> Cluster {
     let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.layout.nodes.insert(D, US);
     cluster.start_all(&[A, B, C, D]);
     cluster.advance(4 * SECOND);
@@ -75,7 +73,7 @@ fn the_next_leader_runs_what_a_crashed_one_has_not() {
 #[test]
 fn a_write_that_has_run_waits_for_its_paused_leader() {
     for returns in [true, false] {
-        let mut cluster = of_values();
+        let mut cluster = Cluster::new(&[A, B, C]);
         cluster.timeout = 5 * SECOND;
         cluster.pause_writer(A);
         let write = cluster.increment(B);
@@ -100,7 +98,7 @@ fn a_write_that_has_run_waits_for_its_paused_leader() {
 
 #[test]
 fn a_sender_whose_clock_is_ahead_repeats_nothing_that_has_run() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     let clocks = present(cluster.now, 0);
     let ahead = Timestamp::at(Wall(cluster.now + 400 * MILLISECOND));
     cluster
@@ -121,7 +119,7 @@ fn a_sender_whose_clock_is_ahead_repeats_nothing_that_has_run() {
 
 #[test]
 fn a_leader_that_wakes_up_deposed_passes_all_its_writes_on() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     let paused = cluster.freeze(A);
     cluster.advance(SECOND);
 
@@ -139,19 +137,21 @@ fn a_leader_that_wakes_up_deposed_passes_all_its_writes_on() {
 
 #[test]
 fn a_node_does_not_take_its_own_pause_for_silence_of_the_others() {
-    // At this cluster version, a silent leader makes a write unknown at once.
     let mut cluster = Cluster::new(&[A, B, C]);
     let write = cluster.increment(B);
 
     cluster.now += 2 * SECOND;
     cluster.input(B, Input::Tick);
+    let requests = &cluster.machine(B).node.services.requests;
+    assert_eq!(requests.find_forwarded(|_, it| it.doubt.is_none()).len(), 1);
+
     cluster.deliver_messages();
     cluster.assert_written(write);
 }
 
 #[test]
 fn a_follower_that_the_leader_does_not_hear_goes_through_another() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     cluster.cuts.insert((B, A));
 
     for count in 1..=5 {
@@ -164,7 +164,7 @@ fn a_follower_that_the_leader_does_not_hear_goes_through_another() {
 
 #[test]
 fn a_write_whose_answer_is_cut_off_is_not_repeated() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     cluster.timeout = 3 * SECOND;
     cluster.cuts.insert((A, B));
     let write = cluster.increment(B);

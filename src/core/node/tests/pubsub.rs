@@ -2,15 +2,10 @@
 
 use super::*;
 
-fn layout(me: NodeId, cluster_version: u16) -> Layout {
-    let mut layout = Cluster::down(&[A, B, C]).layout;
-    layout.nodes.extend([(D, EU), (E, EU)]);
-    layout.region = layout.nodes[&me];
-    Layout {
-        me,
-        cluster_version,
-        ..layout
-    }
+fn layout(me: NodeId) -> Layout {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    cluster.layout.nodes.extend([(D, EU), (E, EU)]);
+    cluster.layout_of(me)
 }
 
 fn topic(kind: TopicKind, name: &'static str) -> Topic {
@@ -44,7 +39,7 @@ fn tell(from: &mut Subscriptions, layout: &Layout, to: &mut Subscriptions, id: N
 
 #[test]
 fn messages_go_to_the_own_region_and_to_subscribers_in_others() {
-    let (ours, theirs) = (layout(A, 4), layout(D, 4));
+    let (ours, theirs) = (layout(A), layout(D));
     let (mut a, mut d) = (Subscriptions::new(A), Subscriptions::new(D));
     let near = BTreeSet::from([B, C]);
     let nobody = Audience {
@@ -79,7 +74,7 @@ fn messages_go_to_the_own_region_and_to_subscribers_in_others() {
 
 #[test]
 fn what_could_not_be_sent_is_sent_later() {
-    let theirs = layout(D, 4);
+    let theirs = layout(D);
     let (mut a, mut d) = (Subscriptions::new(A), Subscriptions::new(D));
     d.on_connected(A);
     let names: Vec<Bytes> = (0..10_000).map(|n| format!("channel-{n}").into()).collect();
@@ -94,19 +89,6 @@ fn what_could_not_be_sent_is_sent_later() {
     tell(&mut d, &theirs, &mut a, A);
     let known = a.names(PARTITION.keyspace, TopicKind::Channel);
     assert_eq!(known.count(), names.len());
-}
-
-/// Nodes of the previous release could not read the messages.
-#[test]
-fn nothing_is_sent_below_the_version() {
-    let old = layout(A, 3);
-    let mut a = Subscriptions::new(A);
-    a.on_connected(D);
-    a.set_own(channel("news"), 1);
-    assert_eq!(a.uninformed(&old), []);
-    let found = a.audience(&message("news"), &old);
-    assert_eq!((found.subscribers, found.nodes), (1, BTreeSet::new()));
-    assert_eq!(a.uninformed(&layout(A, 4)), [D]);
 }
 
 #[test]
@@ -135,14 +117,14 @@ fn a_message_right_after_an_upgrade_is_sent() {
     let mut cluster = Cluster::down(&[A]);
     cluster.place(EU, &[D]);
     let mut layout = Layout {
-        cluster_version: 8,
+        cluster_version: CLUSTER_VERSION_MIN,
         ..cluster.layout_of(A)
     };
     let mut gateway = Gateway::new(A, ProcessId(1));
     gateway.on_connected(Time(0), D, &layout);
     gateway.take_actions();
 
-    layout.cluster_version = 9;
+    layout.cluster_version = CLUSTER_VERSION;
     let publication = Publication {
         keyspace: PARTITION.keyspace,
         is_sharded: false,

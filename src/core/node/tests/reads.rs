@@ -1,7 +1,6 @@
 //! How linearizable reads are confirmed.
 
 use super::evaluations::{adds, reads, start};
-use super::fences::of_values;
 use super::*;
 
 fn is_consensus(message: &Message) -> bool {
@@ -9,20 +8,19 @@ fn is_consensus(message: &Message) -> bool {
 }
 
 #[test]
-fn a_forwarded_read_needs_heartbeats_only_before_the_upgrade() {
-    for (mut cluster, heartbeats) in [(of_values(), 0), (Cluster::new(&[A, B, C]), 1)] {
-        cluster.is_held = is_consensus;
-        let request = cluster.request(B, get("k"));
-        cluster.deliver_messages();
+fn a_forwarded_read_needs_no_heartbeats() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.is_held = is_consensus;
+    let request = cluster.request(B, get("k"));
+    cluster.deliver_messages();
 
-        assert_eq!(cluster.held.len(), heartbeats);
-        assert_eq!(cluster.outcome(request).is_some(), heartbeats == 0);
-    }
+    assert_eq!(cluster.held.len(), 0);
+    assert!(matches!(cluster.outcome(request), Some(Outcome::Read(..))));
 }
 
 #[test]
 fn a_follower_that_has_left_the_term_reads_again() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     cluster.timeout = 10 * SECOND;
     cluster.must_put(B, "k", "old");
 
@@ -50,7 +48,7 @@ fn a_follower_that_has_left_the_term_reads_again() {
 
 #[test]
 fn the_follower_that_confirms_a_read_learns_its_time() {
-    let mut cluster = of_values();
+    let mut cluster = Cluster::new(&[A, B, C]);
     let clocks = present(cluster.now, 0);
     let ahead = Timestamp::at(Wall(cluster.now + 100 * MILLISECOND));
     cluster
@@ -73,7 +71,7 @@ fn a_silent_follower_delays_a_read_only_until_the_next_tick_or_read() {
     ];
     // Every second tick has heartbeats.
     for (nudge, ticks) in nudges.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
-        let mut cluster = of_values();
+        let mut cluster = Cluster::new(&[A, B, C]);
         cluster.advance(ticks * 100 * MILLISECOND);
         cluster.is_held = is_consensus;
         let request = cluster.request(A, get("k"));

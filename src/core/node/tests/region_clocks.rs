@@ -189,8 +189,6 @@ fn changes_that_wait_are_reported() {
 fn a_write_after_the_clocks_were_set_back_is_above_the_watermarks() {
     for has_new_leader in [false, true] {
         let mut cluster = Cluster::in_two_regions(&[A, B, C], &[D]);
-        cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-        cluster.announce();
         cluster.advance(4 * SECOND);
         set_clocks(&mut cluster, &[A, B, C], 400_000);
         cluster.advance(SECOND);

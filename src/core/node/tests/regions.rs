@@ -2,6 +2,10 @@
 
 use super::*;
 
+fn is_segment(message: &Message) -> bool {
+    matches!(message, Message::Link(LinkMessage::Segment(..)))
+}
+
 /// In each region the node that usually leads is down, and nobody knows who leads in the other region.
 #[test]
 fn two_regions_find_each_others_leaders() {
@@ -13,8 +17,7 @@ fn two_regions_find_each_others_leaders() {
     assert_eq!(cluster.value(E, "k"), Some(Bytes::from("v")));
 }
 
-/// A region that catches up gets only as much as its disks can take. Otherwise its clients wait behind everything that it has
-/// missed, and the other region sends changes that are dropped on the way.
+/// A region that catches up merges only as much as its disks can take. Otherwise its clients wait behind everything that it has missed.
 #[test]
 fn a_region_that_catches_up_still_serves_its_clients() {
     let mut cluster = Cluster::in_two_regions(&[A], &[D]);
@@ -24,15 +27,22 @@ fn a_region_that_catches_up_still_serves_its_clients() {
         cluster.put(A, &format!("large-{number}"), vec![0; 900_000]);
         cluster.deliver_messages();
     }
-    // Five pages were sent. Four wait until the first is merged.
-    assert_eq!(cluster.machine(D).node.services.merges.counts(), (1, 4));
+    // Eight batches wait until the first is merged.
+    assert_eq!(cluster.machine(D).node.services.merges.counts(), (1, 8));
+
+    let write = cluster.put(D, "own", "v");
+    cluster.advance(10 * MILLISECOND);
+    let synced = std::mem::take(&mut cluster.machine(D).unsynced);
+    cluster.input(D, Input::LogSynced(synced));
+    assert!(matches!(cluster.outcome(write), Some(Outcome::Written(_))));
+
     cluster.machine(D).is_hung = false;
     cluster.advance(3 * SECOND);
     assert!(cluster.value(D, "large-8").is_some());
 }
 
-/// The second of two partitions, whose turn is more than a second away, holds back writes of this key. Returns the last one, too.
-fn before_its_turn() -> (Cluster, String, Written) {
+/// After an outage, the backlog of the second of two partitions is held on the link. Returns its key and its last write, too.
+fn after_an_outage() -> (Cluster, String, Written) {
     let mut cluster = Cluster::down(&[A]);
     cluster.layout.nodes.insert(D, EU);
     cluster.layout.partitions = 2;
@@ -47,6 +57,8 @@ fn before_its_turn() -> (Cluster, String, Written) {
     let key = keys.find(is_in_second).unwrap();
     cluster.cut(A, &[D]);
     let writes = [(); 200].map(|()| cluster.must_put(A, &key, "missed"));
+
+    cluster.is_held = is_segment;
     cluster.connect(A, D);
     cluster.advance(1_500 * MILLISECOND);
     assert_eq!(cluster.value(D, &key), None);
@@ -54,18 +66,28 @@ fn before_its_turn() -> (Cluster, String, Written) {
 }
 
 #[test]
-fn a_write_for_all_regions_does_not_wait_for_the_turn_of_its_partition() {
-    let (mut cluster, key, _) = before_its_turn();
+fn a_write_for_all_regions_waits_only_for_the_backlog() {
+    let (mut cluster, key, _) = after_an_outage();
     cluster.consistency = Some(Consistency::AllRegions);
-    cluster.must_put(A, &key, "everywhere");
+    let request = cluster.put(A, &key, "everywhere");
+    cluster.deliver_messages();
+    assert_eq!(cluster.outcome(request), None);
+
+    cluster.release();
+    cluster.advance(300 * MILLISECOND);
+    assert!(matches!(cluster.outcomes[&request], Outcome::Written(_)));
 }
 
 #[test]
-fn a_session_does_not_wait_for_the_turn_of_its_partition() {
-    let (mut cluster, key, written) = before_its_turn();
+fn a_session_waits_only_for_the_backlog() {
+    let (mut cluster, key, written) = after_an_outage();
     let mut session = Session::default();
     session.see(US, [(US, written.timestamp)]);
     let request = cluster.request_in_session(D, get(&key), session);
+    cluster.deliver_messages();
+    assert_eq!(cluster.outcome(request), None);
+
+    cluster.release();
     cluster.advance(300 * MILLISECOND);
     assert!(matches!(cluster.outcomes[&request], Outcome::Read(..)));
 }
@@ -118,7 +140,7 @@ fn changes_flow_at_once_after_both_regions_have_changed_their_leaders() {
 fn small_changes_do_not_wait_for_the_acknowledgement_of_earlier_ones() {
     let mut cluster = Cluster::in_two_regions(&[A], &[D]);
     cluster.must_put(A, "k", "v");
-    cluster.is_held = |message| matches!(message, Message::Region { message, .. } if matches!(**message, RegionMessage::Page(_)));
+    cluster.is_held = is_segment;
     for _ in 0..100 {
         cluster.put(A, "k", "v");
         cluster.deliver_messages();
@@ -129,8 +151,6 @@ fn small_changes_do_not_wait_for_the_acknowledgement_of_earlier_ones() {
 #[test]
 fn a_region_that_cannot_merge_pauses_its_sender() {
     let mut cluster = Cluster::in_two_regions(&[A], &[D]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    cluster.announce();
     cluster.advance(SECOND);
 
     cluster.machine(D).is_hung = true;
@@ -171,7 +191,6 @@ fn a_leader_whose_proposals_are_rejected_tries_again_at_the_next_tick() {
 #[test]
 fn a_new_partition_rises_to_the_version_of_its_region_while_a_node_is_away() {
     let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.is_held = |message| matches!(message, Message::Consensus(_));
     cluster.start_all(&[A, B, C]);
     cluster.advance(SECOND);
@@ -181,6 +200,5 @@ fn a_new_partition_rises_to_the_version_of_its_region_while_a_node_is_away() {
     cluster.release();
     cluster.advance(5 * SECOND);
     cluster.must_put(A, "k", "v");
-    let applied = cluster.machine(A).node.applied(PARTITION).unwrap();
-    assert_eq!(applied.state.cluster_version, crate::CLUSTER_VERSION);
+    assert_eq!(cluster.version_of(A), CLUSTER_VERSION);
 }

@@ -20,8 +20,8 @@ fn a_write_is_not_repeated_when_its_leader_dies() {
     assert_eq!(cluster.held.len(), 1);
     cluster.is_held = |_| false;
     cluster.stop(A);
-    assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Unknown));
     cluster.advance(2 * SECOND);
+    assert_eq!(cluster.outcomes.get(&request), Some(&Outcome::Unknown));
     assert_eq!(cluster.counter(B), 1);
 }
 
@@ -153,11 +153,17 @@ fn conditions_are_refused_at_all_regions() {
 
 #[test]
 fn a_goodbye_with_an_impossible_number_does_no_harm() {
-    let mut cluster = Cluster::new(&[A, B, C]);
-    cluster.cut(A, &[B]);
-    cluster.put(B, "k", "v");
-    let goodbye = Message::Goodbye { last: u64::MAX };
-    cluster.input(B, Input::Message(C, goodbye));
+    let (process, last) = (ProcessId(3), u64::MAX);
+
+    for goodbye in [
+        Message::Goodbye { last },
+        Message::ProcessEnds { process, last },
+    ] {
+        let mut cluster = Cluster::new(&[A, B, C]);
+        cluster.cut(A, &[B]);
+        cluster.put(B, "k", "v");
+        cluster.input(B, Input::Message(C, goodbye));
+    }
 }
 
 /// Its own region works. That another one does not answer must not look like a missing leader.

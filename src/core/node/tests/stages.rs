@@ -30,7 +30,6 @@ impl Cluster {
 #[test]
 fn the_stages_of_a_forwarded_write_add_up_at_the_node_of_its_client() {
     let mut cluster = Cluster::down(&[A, B, C]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
     cluster.start_all(&[A, B, C]);
     cluster.advance(5 * SECOND);
     cluster.machine(A).is_hung = true;
@@ -51,15 +50,6 @@ fn the_stages_of_a_forwarded_write_add_up_at_the_node_of_its_client() {
     assert!(matches!(cluster.outcomes[&request], Outcome::Written(_)));
     assert_eq!(cluster.take_write(B), [0, 1 + 16, 0, 2, 4, 8]);
     assert_eq!(cluster.take_stages(A), []);
-}
-
-/// A node of an earlier release could not read the times in the answer.
-#[test]
-fn at_an_earlier_cluster_version_the_leader_counts_a_forwarded_write() {
-    let mut cluster = Cluster::new(&[A, B, C]);
-    cluster.must_put(B, "k", "v");
-    assert_eq!(cluster.take_write(A).len(), 6);
-    assert_eq!(cluster.take_stages(B), []);
 }
 
 #[test]

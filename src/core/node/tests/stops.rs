@@ -20,7 +20,7 @@ fn a_node_that_stops_hands_over() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(B, "k", "1");
     cluster.input(A, Input::Stopping);
-    cluster.is_held = |message| matches!(message, Message::Request { .. });
+    cluster.is_held = is_forward;
     let late = cluster.put(B, "k", "2");
     cluster.deliver_messages();
     cluster.is_held = |_| false;
@@ -40,17 +40,13 @@ fn a_node_that_stops_hands_over() {
 
 #[test]
 fn a_node_that_stops_right_after_the_version_has_risen_leaves_no_write_in_doubt() {
-    let mut cluster = Cluster::new(&[A, B, C]);
-    for id in [A, B, C] {
-        let mut layout = cluster.machine(id).node.context.config.layout.clone();
-        assert!(!crate::Feature::Fences.is_in(layout.cluster_version));
-        layout.cluster_version = crate::CLUSTER_VERSION;
-        cluster.input(id, Input::Layout(Box::new(layout)));
-    }
+    let mut cluster = Cluster::before_upgrade(&[A, B, C]);
+    cluster.layout.cluster_version = CLUSTER_VERSION;
+    cluster.announce();
     cluster.deliver_messages();
     cluster.put(B, "k", "1");
     cluster.deliver_messages();
-    cluster.is_held = |message| matches!(message, Message::Forward(_) | Message::Traceable(..));
+    cluster.is_held = is_forward;
     let late = cluster.put(B, "k", "2");
     cluster.deliver_messages();
     cluster.is_held = |_| false;
@@ -66,11 +62,7 @@ fn a_node_that_stops_right_after_the_version_has_risen_leaves_no_write_in_doubt(
 #[test]
 fn a_node_that_stops_before_the_first_request_of_another_leaves_no_write_in_doubt() {
     let mut cluster = Cluster::new(&[A, B, C]);
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    cluster.announce();
-    cluster.advance(SECOND);
-
-    cluster.is_held = |message| matches!(message, Message::Forward(_) | Message::Traceable(..));
+    cluster.is_held = is_forward;
     let first = cluster.put(B, "k", "v");
     cluster.deliver_messages();
     cluster.is_held = |_| false;

@@ -1,7 +1,7 @@
 //! Strong keyspaces: one Raft group for several regions, 100 ms apart.
 
 use super::*;
-use crate::{Condition, Denied, Feature, IdempotencyKey, Limits, Refusal};
+use crate::{Condition, Denied, IdempotencyKey, Limits, Refusal};
 
 const AP: RegionId = RegionId(3);
 /// An ordinary keyspace. With its statuses, the regions learn each other's time.
@@ -13,7 +13,6 @@ fn down(nodes: &[(NodeId, RegionId)], members: &[NodeId]) -> Cluster {
     let mut cluster = Cluster::down(&[]);
     cluster.delay = 50 * MILLISECOND;
     let layout = &mut cluster.layout;
-    layout.cluster_version = Feature::Strong.cluster_version();
     layout.nodes = nodes.iter().copied().collect();
     layout.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
     let first = nodes
@@ -105,6 +104,10 @@ fn all_regions_have_the_name_of_a_star() {
 #[test]
 fn a_write_takes_one_round_trip_at_the_leader_and_two_elsewhere() {
     let mut cluster = running(&[(A, US), (B, EU), (C, AP), (D, RegionId(4))], &[A, B, C]);
+
+    // A node without a replica learns the leader's term from the refusal of its first fence.
+    assert_eq!(timed_put(&mut cluster, D), 300);
+
     let took = [A, B, D].map(|node| timed_put(&mut cluster, node));
     assert_eq!(took, [100, 200, 200]);
 }
@@ -368,8 +371,6 @@ fn an_idempotency_key_is_remembered_by_the_clock_of_the_leader() {
 #[test]
 fn the_last_replica_recovers_after_one_disk_was_replaced_and_one_node_removed() {
     let mut cluster = three_regions();
-    cluster.layout.cluster_version = crate::CLUSTER_VERSION;
-    cluster.announce();
     cluster.put(A, "k", "v");
     cluster.advance(2 * SECOND);
 

@@ -1,7 +1,7 @@
 //! A keyspace whose regions lose all their disks, while a region without the keyspace remembers its data.
 
 use super::*;
-use crate::{CLUSTER_VERSION, Capacity, Eviction, NO_CLUSTER_VERSION};
+use crate::{Capacity, Eviction, NO_CLUSTER_VERSION};
 
 /// The only node of a third region.
 const WITNESS: NodeId = F;
@@ -16,7 +16,6 @@ impl Cluster {
             cluster.place(EU, eu);
         }
         cluster.layout.nodes.insert(WITNESS, RegionId(3));
-        cluster.layout.cluster_version = CLUSTER_VERSION;
 
         cluster.start_all(&[us, eu, &[WITNESS]].concat());
         cluster.reconnect_all();
@@ -28,7 +27,6 @@ impl Cluster {
         let mut cluster = Self::down(&[A]);
         let witnesses = [(WITNESS, RegionId(3)), (SECOND_WITNESS, RegionId(4))];
         cluster.layout.nodes.extend(witnesses);
-        cluster.layout.cluster_version = CLUSTER_VERSION;
 
         cluster.start_all(&[A, WITNESS, SECOND_WITNESS]);
         cluster.reconnect_all();
@@ -304,7 +302,6 @@ fn with_an_empty_partition(first: NodeId, second: NodeId) -> (Cluster, String) {
     let mut cluster = Cluster::down(&[first]);
     let layout = &mut cluster.layout;
     layout.nodes.extend([(second, US), (WITNESS, RegionId(3))]);
-    layout.cluster_version = CLUSTER_VERSION;
     layout.partitions = 2;
     let keyspace = layout.keyspaces.get_mut(&PARTITION.keyspace).unwrap();
     keyspace
