@@ -49,16 +49,26 @@ fn logs_of_http_keyspaces_lead_to_the_same_rows() {
             include_str!("../../../tests/fixtures/raised-http-logs.txt"),
             include_str!("../../../tests/fixtures/raised-http-rows.txt"),
         ),
+        (
+            include_str!("../../../tests/fixtures/rare-http-logs.txt"),
+            include_str!("../../../tests/fixtures/rare-http-rows.txt"),
+        ),
     ];
     check(0, &files);
 }
 
 #[test]
 fn logs_of_redis_keyspaces_lead_to_the_same_rows() {
-    let files = [(
-        include_str!("../../../tests/fixtures/raised-redis-logs.txt"),
-        include_str!("../../../tests/fixtures/raised-redis-rows.txt"),
-    )];
+    let files = [
+        (
+            include_str!("../../../tests/fixtures/raised-redis-logs.txt"),
+            include_str!("../../../tests/fixtures/raised-redis-rows.txt"),
+        ),
+        (
+            include_str!("../../../tests/fixtures/rare-redis-logs.txt"),
+            include_str!("../../../tests/fixtures/rare-redis-rows.txt"),
+        ),
+    ];
     check(PartitionId::ONLY, &files);
 }
 
@@ -77,16 +87,26 @@ fn logs_of_redis_keyspaces_with_partitions_lead_to_the_same_rows() {
             include_str!("../../../tests/fixtures/raised-redis-partitions-logs.txt"),
             include_str!("../../../tests/fixtures/raised-redis-partitions-rows.txt"),
         ),
+        (
+            include_str!("../../../tests/fixtures/rare-redis-partitions-logs.txt"),
+            include_str!("../../../tests/fixtures/rare-redis-partitions-rows.txt"),
+        ),
     ];
     check(0x8001, &files);
 }
 
 #[test]
 fn logs_of_tables_lead_to_the_same_rows() {
-    let files = [(
-        include_str!("../../../tests/fixtures/raised-tables-logs.txt"),
-        include_str!("../../../tests/fixtures/raised-tables-rows.txt"),
-    )];
+    let files = [
+        (
+            include_str!("../../../tests/fixtures/raised-tables-logs.txt"),
+            include_str!("../../../tests/fixtures/raised-tables-rows.txt"),
+        ),
+        (
+            include_str!("../../../tests/fixtures/rare-tables-logs.txt"),
+            include_str!("../../../tests/fixtures/rare-tables-rows.txt"),
+        ),
+    ];
     check(0xC001, &files);
 }
 
