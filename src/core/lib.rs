@@ -47,7 +47,7 @@ pub use request::{
 pub use state::{
     ChangeLog, Command, Condition, CursorQuery, Deletion, Denied, Etag, FeedAnswer, FeedCursor,
     FeedExpiry, FeedPage, FeedPosition, FeedQuery, FieldValue, IdempotencyKey, KeyChange, KeyPage,
-    KeyQuery, LeafRecords, ListItem, ListPage, ListQuery, Listed, LiveValue, MembersPage,
-    PageQuery, ReplicationBatch, Reply, Rules, State, StateMachine, Value, VisibleValue, Write,
-    WriteOp, Written,
+    KeyQuery, ListItem, ListPage, ListQuery, Listed, LiveValue, MembersPage, PageQuery,
+    ReplicationBatch, Reply, Rules, State, StateMachine, Value, VisibleValue, Write, WriteOp,
+    Written,
 };

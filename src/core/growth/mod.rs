@@ -1,4 +1,4 @@
-//! Gives a keyspace more partitions, by a copy and a switch. Since cluster version 8; `docs/internals/growth.md` has the rules.
+//! Gives a keyspace more partitions, by a copy and a switch. `docs/internals/growth.md` has the rules.
 //!
 //! In each region, a [`Copier`] copies the records of a *parent* partition to its *children*, as they are stored. One node of the
 //! cluster watches all children, and [decides](Growth::decide) when the keyspace closes, and when the copy takes its place.

@@ -1,4 +1,4 @@
-//! What regions add to an element of a Redis key beside integers: fractions, and the elements of a `HyperLogLog`. Since cluster version 7.
+//! What regions add to an element of a Redis key beside integers: fractions, and the elements of a `HyperLogLog`.
 //!
 //! Both are in the [`Sum`](crate::Sum) of their origin, so they merge, expire and are reset like counters. Only the evaluator knows the
 //! unit of a fraction, and the bytes of a sketch.

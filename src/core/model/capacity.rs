@@ -1,4 +1,4 @@
-//! The size limit and eviction policy of a Redis keyspace. Since cluster version 7.
+//! The size limit and eviction policy of a Redis keyspace.
 
 use std::fmt;
 use std::str::FromStr;

@@ -15,7 +15,7 @@ pub struct Clear {
     pub dot: Dot,
     /// The versions that are removed from all members.
     pub all: Observed,
-    /// The trimmed ranges, sorted. None contains another. Since cluster version 8.
+    /// The trimmed ranges, sorted. None contains another.
     #[serde(skip)]
     pub trims: Vec<Trim>,
 }
@@ -47,14 +47,14 @@ pub enum TrimRange {
     ItemsFrom(Bytes),
     /// The first entries of a stream. Its history and its consumer groups do not count as entries.
     EntriesUpTo(Bytes),
-    /// The versions with certain values. Since cluster version 9.
+    /// The versions with certain values.
     Selected(Box<Selection>),
-    /// The sums of all fields and scores. A sum is hidden if its last addition was observed, until it is reset. Since cluster version 9.
+    /// The sums of all fields and scores. A sum is hidden if its last addition was observed, until it is reset.
     Sums,
-    /// No element. It records that a cleared hash had deadlines of fields, in place of their tombstones. Since cluster version 9.
+    /// No element. It records that a cleared hash had deadlines of fields, in place of their tombstones.
     FieldDeadlines,
     /// No element. It names a change that has written the clear. The clear must stay until all regions have each such change, but a merge
-    /// keeps only one [`Clear::dot`]. Since cluster version 9.
+    /// keeps only one [`Clear::dot`].
     Writer,
 }
 

@@ -1,4 +1,4 @@
-//! The logs of flushes and of deleted tables. Since cluster version 11.
+//! The logs of flushes and of deleted tables.
 //!
 //! A tombstone does not say which command has written it. So these commands also add an entry to a log, in the same change as their
 //! deletions. A log is an ordinary record under a name that no client can use. It is therefore replicated with the deletions, and whoever

@@ -44,13 +44,13 @@ pub enum Element {
     Score(Bytes),
     /// An item of the list. Its position is the name.
     Item(Bytes),
-    /// A tombstone that hides all elements whose marks are lower than its timestamp. Since cluster version 8.
+    /// A tombstone that hides all elements whose marks are lower than its timestamp.
     Floor,
-    /// In a cache: the last creation of a collection of this type. Since cluster version 8.
+    /// In a cache: the last creation of a collection of this type.
     Birth(KeyType),
-    /// An item of a table. Its sort key is the name. Since cluster version 8.
+    /// An item of a table. Its sort key is the name.
     TableItem(Bytes),
-    /// The deadlines of a field of a Redis hash. Since cluster version 9.
+    /// The deadlines of a field of a Redis hash.
     FieldDeadline(Bytes),
 }
 
@@ -193,7 +193,7 @@ pub enum KeyType {
 /// bytes.
 pub const STREAM_POSITION_BYTES: usize = 20;
 
-/// The name of a consumer group's record, if `position` belongs to one: it follows a position of zeros. Since cluster version 7.
+/// The name of a consumer group's record, if `position` belongs to one: it follows a position of zeros.
 pub fn group_record(position: &[u8]) -> Option<&[u8]> {
     let name = position.strip_prefix(&[0; STREAM_POSITION_BYTES]);
     name.filter(|name| !name.is_empty())

@@ -107,7 +107,7 @@ pub enum KeyspaceKind {
     Http,
     /// Redis keys, each with one type and one expiry. Requests [are evaluated](PartitionId::is_evaluated).
     Redis,
-    /// [Tables](crate::model::tables). Writes are evaluated. Since cluster version 8.
+    /// [Tables](crate::model::tables). Writes are evaluated.
     Tables,
 }
 

@@ -16,8 +16,7 @@ pub const COMMAND_MICROS_MAX: u64 = 40_000_000;
 pub struct Limits {
     /// The longest key that a write may add data to, in bytes. See [`Limits::KEY_BYTES_MAX`] for reads and deletions.
     pub key_bytes_max: usize,
-    /// The longest value, in bytes. A node holds each value in memory several times. The default rises to
-    /// [`Limits::VALUE_BYTES_MAX`] with [`Feature::LargeValues`](crate::Feature::LargeValues).
+    /// The longest value, in bytes. A node holds each value in memory several times. The default of a topology is [`Limits::VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
     /// The most siblings of a key. Beyond that, writes without their context are refused. Merges are not.
     pub siblings_max: usize,
@@ -72,7 +71,7 @@ impl Limits {
     pub const CHANGES_KEPT: Duration = Duration::from_mins(10);
     /// The maximum of [`Limits::value_bytes_max`].
     pub const VALUE_BYTES_MAX: usize = 8 << 20;
-    /// The maximum of [`Limits::value_bytes_max`] below cluster version 7.
+    /// The longest value of the first releases. Text of up to this length is always a string in JSON.
     pub const EARLIER_VALUE_BYTES_MAX: usize = 4 << 20;
     /// The most bytes that one write or command batch changes in a strong keyspace. On a link of 100 Mbit/s, a larger log entry would hold
     /// up the heartbeats until another leader is elected.

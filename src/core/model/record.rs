@@ -31,18 +31,17 @@ pub struct Version {
     pub expires: Option<Wall>,
     /// The value. `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// In the expiry of cluster version 8: when its key was born. Since cluster version 9, in a string that was edited: its mark; and in
+    /// In the expiry of cluster version 8: when its key was born. In a string that was edited: its mark; and in
     /// a floor: the time before which it also hides blind additions. Otherwise zero.
     #[serde(skip)]
     pub birth: Timestamp,
-    /// How a Redis client has written it. Since cluster version 9.
+    /// How a Redis client has written it.
     #[serde(skip)]
     pub kind: WriteKind,
-    /// Among [`Siblings`]: this version has replaced all earlier versions of its origin. That needs no tombstone while it exists. Since
-    /// cluster version 8.
+    /// Among [`Siblings`]: this version has replaced all earlier versions of its origin. That needs no tombstone while it exists.
     #[serde(skip)]
     pub supersedes: bool,
-    /// The condition with which a score was written. Since cluster version 9.
+    /// The condition with which a score was written.
     #[serde(skip)]
     pub condition: Option<ScoreCondition>,
 }
@@ -103,7 +102,7 @@ pub enum Record {
     Clear(Clear),
     /// A version that lost to a concurrent one.
     Conflict(Conflict),
-    /// The tombstone of the value or the expiry of a Redis key, after its deadline. Since cluster version 7.
+    /// The tombstone of the value or the expiry of a Redis key, after its deadline.
     Expired(Expired),
 }
 
@@ -235,14 +234,14 @@ pub struct Sum {
     pub total: i64,
     /// The last reset.
     pub reset: Option<Reset>,
-    /// In Redis keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset. Since cluster version 7.
+    /// In Redis keyspaces: the greatest [mark](crate::state::KeyView) of the additions since the last reset.
     #[serde(skip)]
     pub mark: Timestamp,
-    /// In Redis keyspaces: fractions and a sketch. Since cluster version 7.
+    /// In Redis keyspaces: fractions and a sketch.
     #[serde(skip)]
     pub extra: Extra,
     /// Whether this is no sum of additions, but a value to which a counter of an HTTP keyspace was set, at the timestamp in `mark`.
-    /// Only the latest base counts. Since cluster version 9.
+    /// Only the latest base counts.
     #[serde(skip)]
     pub is_base: bool,
 }

@@ -1,4 +1,4 @@
-//! Scores that may move in only one direction, as with `ZADD … GT` and `LT`. Since cluster version 9.
+//! Scores that may move in only one direction, as with `ZADD … GT` and `LT`.
 //!
 //! Concurrent versions of a score are stored side by side, like those of any member. This module decides which of them clients see.
 

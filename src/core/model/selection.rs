@@ -1,4 +1,4 @@
-//! Selects the elements of a Redis key by their values, so that one [trim](crate::Trim) can remove them. Since cluster version 9.
+//! Selects the elements of a Redis key by their values, so that one [trim](crate::Trim) can remove them.
 //!
 //! A selection judges each version by itself. So the result does not depend on the order in which versions and trims arrive.
 
@@ -45,7 +45,7 @@ pub enum Filter {
         /// How their values begin.
         value_prefix: Bytes,
     },
-    /// The first entries of a stream, but for some runs among them. Since cluster version 11.
+    /// The first entries of a stream, but for some runs among them.
     Entries {
         /// The last position.
         last: Bytes,

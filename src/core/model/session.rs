@@ -22,7 +22,7 @@ const VISIT_ENTRIES_MAX: usize = 64;
 pub struct Session {
     /// By the region that has made them.
     seen: BTreeMap<RegionId, Seen>,
-    /// By the region that has shown them, if that is another one. Since cluster version 9.
+    /// By the region that has shown them, if that is another one.
     visits: BTreeMap<RegionId, Visit>,
 }
 
@@ -47,7 +47,7 @@ struct Visit {
 pub struct Observation {
     /// For each region, a timestamp that none of its changes in the answer exceeds.
     pub latest: BTreeMap<RegionId, Timestamp>,
-    /// The region that has answered, and a time by which it had all these changes. Since cluster version 9.
+    /// The region that has answered, and a time by which it had all these changes.
     pub visit: Option<(RegionId, Timestamp)>,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{KeyspaceId, RegionId};
 
-/// The caps and priorities that apply to one node. Since cluster version 9.
+/// The caps and priorities that apply to one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TrafficPolicy {
     /// The most bytes per second, after compression, that all nodes of this region together replicate to another region.

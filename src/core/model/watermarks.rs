@@ -9,7 +9,7 @@ use crate::{RegionId, Timestamp, VersionVector};
 /// During a backlog, so many watermarks of a region are kept. Without one, a session waits for the next.
 const KEPT_MAX: usize = 32;
 
-/// What the leader of a partition promises about its region. Since cluster version 9.
+/// What the leader of a partition promises about its region.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Watermark {
     /// The region.

@@ -95,51 +95,49 @@ pub enum Operation {
         /// The other regions.
         regions: Vec<RegionId>,
     },
-    /// Lists keys by type and prefix. Since cluster version 3.
+    /// Lists keys by type and prefix.
     ListKeys {
         /// The partition.
         index: u16,
         /// Which keys.
         query: KeyQuery,
     },
-    /// Evaluates commands as [`Task::Legacy`]. Since cluster version 4.
+    /// Like [`Operation::Task`] with [`Task::commands`]. Only a new node of the previous release sends it, before it has joined.
     Evaluate(Box<CommandBatch>),
-    /// Reads the change feed. Since cluster version 5.
+    /// Reads the change feed.
     Feed {
         /// The partition.
         index: u16,
         /// The reader's position, and the limits of the page.
         query: Box<FeedQuery>,
     },
-    /// Reads the change feed of a Redis keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key). Since cluster version 6.
+    /// Reads the change feed of a Redis keyspace with [`FeedExpiry::Key`](crate::FeedExpiry::Key).
     FeedWithKeyExpiry(Box<FeedQuery>),
-    /// Runs a task on the evaluator of a partition. Since cluster version 7.
+    /// Runs a task on the evaluator of a partition.
     Task(u16, Box<Task>),
-    /// Reads all that a key has in a partition, in any kind of keyspace. Since cluster version 7.
+    /// Reads all that a key has in a partition, in any kind of keyspace.
     Inspect(u16, Bytes),
-    /// Changes a key. What it writes expires this long after the leader has proposed it, whatever the clocks of other regions show. Since
-    /// cluster version 7.
+    /// Changes a key. What it writes expires this long after the leader has proposed it, whatever the clocks of other regions show.
     WriteWithTtl(Box<Write>, Duration),
-    /// [`Operation::FeedWithKeyExpiry`] for any partition. Since cluster version 7.
+    /// [`Operation::FeedWithKeyExpiry`] for any partition.
     SlotFeed(u16, Box<FeedQuery>),
-    /// The client that blocked in this partition at this time has left, so its wake-up passes to another. Since cluster version 8.
+    /// The client that blocked in this partition at this time has left, so its wake-up passes to another.
     StopWaiting(u16, Wall),
-    /// [`Operation::Inspect`] that skips this many elements. Since cluster version 8.
+    /// [`Operation::Inspect`] that skips this many elements.
     InspectFrom(u16, Bytes, u16),
-    /// Reads tables in a partition. Since cluster version 8.
+    /// Reads tables in a partition.
     TableRead(u16, Box<TableRead>),
-    /// Copies a partition of a keyspace that grows. Since cluster version 8.
+    /// Copies a partition of a keyspace that grows.
     Growth(u16, Box<GrowthRequest>),
-    /// Waits until a partition has these changes in this region, and returns all that it has. Since cluster version 9.
+    /// Waits until a partition has these changes in this region, and returns all that it has.
     AwaitChanges(u16, VersionVector),
-    /// Reads the change feed of a partition, with changes of any size. Since cluster version 9.
+    /// Reads the change feed of a partition, with changes of any size.
     FeedWithCursor(u16, Box<CursorQuery>),
-    /// Ends an attempt in a partition. Returns [`TaskOutcome::SendAgain`] if it has certainly not run, and otherwise [`Outcome::Unknown`]. Since
-    /// cluster version 10.
+    /// Ends an attempt in a partition. Returns [`TaskOutcome::SendAgain`] if it has certainly not run, and otherwise [`Outcome::Unknown`].
     Trace(u16, Box<attempt::Attempt>),
-    /// A step of a purge in a partition. Since cluster version 11.
+    /// A step of a purge in a partition.
     Purge(u16, Box<PurgeRequest>),
-    /// A step of an erasure in a partition. Since cluster version 11.
+    /// A step of an erasure in a partition.
     Forget(u16, Box<ForgetRequest>),
     /// [`Operation::Trace`] for an attempt of [`Task::LoggedCommands`]. If that has run, this returns its outcome. Since cluster version 12.
     OutcomeQuery(u16, Box<attempt::Attempt>),
@@ -204,7 +202,7 @@ impl Operation {
         if let Self::Task(_, task) = self {
             return Some(Task::clone(task));
         }
-        self.batch().cloned().map(Task::Legacy)
+        self.batch().cloned().map(Task::commands)
     }
 
     /// Its commands, if it has any.
@@ -216,10 +214,8 @@ impl Operation {
             return None;
         };
         match &**task {
-            Task::Commands { batch, .. }
-            | Task::LoggedCommands { batch, .. }
-            | Task::Legacy(batch) => Some(batch),
-            Task::Key(_) | Task::Table(_) => None,
+            Task::Commands { batch, .. } | Task::LoggedCommands { batch, .. } => Some(batch),
+            Task::Legacy(_) | Task::Key(_) | Task::Table(_) => None,
         }
     }
 
@@ -309,7 +305,7 @@ pub enum Consistency {
     /// A write returns when every region has it. A read first fetches the latest changes of every region. Not linearizable
     /// between regions.
     AllRegions,
-    /// Linearizable over all regions. Only strong keyspaces allow it. There, `Regional` means the same. Since cluster version 7.
+    /// Linearizable over all regions. Only strong keyspaces allow it. There, `Regional` means the same.
     Strong,
 }
 
@@ -320,7 +316,7 @@ impl Consistency {
         Self::AllRegions,
         Self::Strong,
     ];
-    /// Names of an earlier release, which applications and topology files may still use.
+    /// The names that earlier releases have used.
     const OLD_NAMES: [(&str, Self); 5] = [
         ("one", Self::Eventual),
         ("unsafe-one", Self::Eventual),
@@ -328,6 +324,12 @@ impl Consistency {
         ("each_quorum", Self::AllRegions),
         ("all", Self::AllRegions),
     ];
+
+    /// The level that had this name in an earlier release. Stored topologies may still have such names.
+    pub fn renamed(old_name: &str) -> Option<Self> {
+        let mut names = Self::OLD_NAMES.into_iter();
+        names.find_map(|(name, level)| (name == old_name).then_some(level))
+    }
 }
 
 impl fmt::Display for Consistency {
@@ -346,9 +348,11 @@ impl FromStr for Consistency {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|one| one.to_string() == text);
-        let old = || Self::OLD_NAMES.iter().find(|(name, _)| *name == text);
-        found.or_else(|| Some(old()?.1)).ok_or_else(|| {
-            format!("no consistency level `{text}`: use eventual, regional, all_regions or strong")
+        found.ok_or_else(|| match Self::renamed(text) {
+            Some(level) => format!("the consistency level `{text}` is now called `{level}`"),
+            None => format!(
+                "no consistency level `{text}`: use eventual, regional, all_regions or strong"
+            ),
         })
     }
 }
@@ -441,7 +445,7 @@ pub enum Refusal {
     Consistency,
     /// The session has a timestamp too far in the future.
     SessionAhead,
-    /// The keyspace's merge policy does not allow this kind of operation. Since cluster version 4.
+    /// The keyspace's merge policy does not allow this kind of operation.
     MergePolicy,
 }
 
@@ -460,6 +464,6 @@ pub enum Unavailable {
     DiskFull,
     /// The stored data is damaged.
     Damaged,
-    /// The keyspace is closed while it switches to more partitions. Since cluster version 8.
+    /// The keyspace is closed while it switches to more partitions.
     Growing,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::codec;
 use crate::model::store::{ColumnFamily, StoreError, continue_if};
-use crate::{Dot, Element, Feature, Origin, PartitionId, Read, Record, RecordKey};
+use crate::{Dot, Element, Origin, PartitionId, Read, Record, RecordKey};
 
 use super::outgoing::{Outgoing, overhead_of};
 use super::read::{collection_of, read_record};
@@ -14,7 +14,7 @@ use super::{ChangeLogEntry, ReplicationBatch, State, entries, names};
 
 /// The size of the largest batch, which must fit into an entry of the Raft log.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
-/// Within this [overhead](overhead_of), every release can decode a batch, even if it has only outlines.
+/// Within this [overhead](overhead_of), a node can decode a batch, even if it has only outlines.
 const OVERHEAD_MAX: usize = codec::BASE_MEMORY_BYTES;
 /// A part has this fraction of the largest batch, however slow the link is, because each part decodes the whole entry.
 const PART_DIVISOR: usize = 16;
@@ -59,7 +59,7 @@ impl ChangeLogPosition {
     }
 }
 
-/// Says that a batch has only some records of one entry. Since cluster version 10.
+/// Says that a batch has only some records of one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Part {
     /// Whose copy of the log has the entry. Regions divide their logs differently, so the parts of two do not fit together.
@@ -82,7 +82,7 @@ impl Part {
 }
 
 impl State {
-    /// Reads a page of a change log. `None` if the next change was truncated, or does not fit into a message.
+    /// Reads a page of a change log as one batch, for tests that pass changes without a stream. `None` if the next change was truncated, or does not fit into a message.
     pub fn page(
         &self,
         partition: PartitionId,
@@ -95,23 +95,18 @@ impl State {
         log.undivided(BATCH_BYTES_MAX)
     }
 
-    /// Like [`State::page`], but divides what does not fit, if the cluster version allows that.
+    /// Like [`State::page`], but divides what does not fit.
     pub(crate) fn changes(
         &self,
         partition: PartitionId,
         query: ChangesQuery,
         store: &impl Read,
     ) -> Result<Option<(ReplicationBatch, Option<Part>)>, StoreError> {
-        // A pinned snapshot may be from before the upgrade, although a part was sent already.
-        let is_within_entry = query.skipped_keys > 0;
-        if !is_within_entry && !Feature::BatchParts.is_in(self.cluster_version) {
-            let page = self.page(partition, query.page, store)?;
-            return Ok(page.map(|page| (page, None)));
-        }
-
         let Some(log) = LogReader::open(self, partition, query.page, store) else {
             return Ok(None);
         };
+
+        let is_within_entry = query.skipped_keys > 0;
         if !is_within_entry && let Some(page) = log.undivided(query.entry_bytes_max)? {
             return Ok(Some((page, None)));
         }
@@ -175,7 +170,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
         overhead_max: usize,
     ) -> Result<Option<ReplicationBatch>, StoreError> {
         let origin = self.query.origin;
-        let mut outgoing = Outgoing::new(self.partition, self.state.cluster_version);
+        let mut outgoing = Outgoing::of(self.partition);
         let mut keys = BTreeSet::new();
         let mut key_bytes = 0;
         let mut room = self.query.bytes_max;
@@ -205,17 +200,10 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
             }
             upto = number;
 
-            // The older protocol repeats a batch that takes long.
-            if Feature::Streaming.is_in(self.state.cluster_version) {
-                for record in outgoing
-                    .records
-                    .iter()
-                    .skip(earlier_records)
-                    .flat_map(|(_, it)| it)
-                {
-                    let extra = extra_room(record, Dot { origin, number });
-                    room = room.max(self.query.bytes_max.saturating_add(extra));
-                }
+            let added = outgoing.records.iter().skip(earlier_records);
+            for record in added.flat_map(|(_, it)| it) {
+                let extra = extra_room(record, Dot { origin, number });
+                room = room.max(self.query.bytes_max.saturating_add(extra));
             }
 
             if upto == last || outgoing.bytes.max(key_bytes) >= room {
@@ -248,7 +236,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
             },
         };
 
-        let mut outgoing = Outgoing::new(self.partition, self.state.cluster_version);
+        let mut outgoing = Outgoing::of(self.partition);
         let mut keys = BTreeSet::new();
         let mut end = ChangeLogPosition::after(upto);
         for (index, key) in entry.keys.into_iter().enumerate().skip(skipped_keys) {
@@ -307,9 +295,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
             clears: Vec::new(),
         };
 
-        if Feature::Streaming.is_in(self.state.cluster_version) {
-            page.clears = self.missing_clears(&page, keys, outgoing.overhead)?;
-        }
+        page.clears = self.missing_clears(&page, keys, outgoing.overhead)?;
         Ok(page)
     }
 

@@ -30,7 +30,7 @@ pub enum Command {
         /// The writes.
         writes: Vec<Write>,
     },
-    /// Changes from another region.
+    /// Changes from another region, up to cluster version 8. It is only replayed.
     Merge {
         /// The changes.
         page: ReplicationBatch,
@@ -47,6 +47,7 @@ pub enum Command {
         rules: Rules,
     },
     /// A comparison is complete: this region now has all changes that the other one had at its beginning. Up to cluster version 8.
+    /// It is only replayed.
     Adopt(Coverage),
     /// Every region has these changes and everything written before them, so their tombstones can be collected.
     Collect {
@@ -66,28 +67,28 @@ pub enum Command {
     },
     /// New incarnations of regions.
     Incarnations(BTreeMap<RegionId, u32>),
-    /// From now on, the rules of this cluster version apply. Since cluster version 2.
+    /// From now on, the rules of this cluster version apply.
     Raise {
         /// The new cluster version.
         cluster_version: u16,
     },
-    /// Another region has given up this copy of a cache. It starts a new incarnation, and sweeps empty it. Since cluster version 8.
+    /// Another region has given up this copy of a cache. It starts a new incarnation, and sweeps empty it.
     Empty {
         /// The region and its new incarnation.
         origin: Origin,
         /// What the other region knows.
         sender: Coverage,
     },
-    /// Starts, truncates or ends the journal of a partition that grows. Since cluster version 8.
+    /// Starts, truncates or ends the journal of a partition that grows.
     Journal {
         /// A command with a lower epoch than the last one is ignored.
         epoch: u64,
         /// The entries after this one are needed, and all future ones. `None` ends the journal.
         after: Option<u64>,
     },
-    /// Rows of this partition's parent. Since cluster version 8.
+    /// Rows of this partition's parent.
     Import(Box<Page>),
-    /// Replaces [`Command::Merge`] and [`Command::Adopt`], and shows only whole states. Since cluster version 9.
+    /// Changes or records from another region. They are staged, so that only whole states show.
     Receive {
         /// What has arrived from another region, or what to do with earlier batches.
         inbound: Inbound,
@@ -96,13 +97,13 @@ pub enum Command {
         /// The limits of staging.
         limits: StagingLimits,
     },
-    /// The changes of another region are here up to its watermark. Since cluster version 9.
+    /// The changes of another region are here up to its watermark.
     Reach(Watermark),
-    /// The leader's clock, from which the streams of tables count how long they keep a record. Since cluster version 9.
+    /// The leader's clock, from which the streams of tables count how long they keep a record.
     NoteTime(Wall),
-    /// Deletes the entries in this part of the index of garbage whose records are gone. Since cluster version 11.
+    /// Deletes the entries in this part of the index of garbage whose records are gone.
     DropStaleEntries(Span),
-    /// Removes what a keyspace has kept of erased data. Since cluster version 11.
+    /// Removes what a keyspace has kept of erased data.
     Forget(Vec<Remnant>),
 }
 
@@ -208,12 +209,12 @@ pub struct ReplicationBatch {
     pub sender: Coverage,
     /// Set if the origin itself sends its last change in this batch: all its later changes get greater timestamps.
     pub complete_until: Option<Timestamp>,
-    /// The clears of other changes that may have removed what these have written. Since cluster version 9.
+    /// The clears of other changes that may have removed what these have written.
     #[serde(skip)]
     pub clears: Vec<(RecordKey, Option<Record>)>,
 }
 
-/// Encodes a batch together with its clears, which the messages and commands of earlier releases lack.
+/// Encodes a batch together with its clears, which [`Command::Merge`] lacks.
 pub(crate) mod with_clears {
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
 

@@ -7,8 +7,9 @@ use crate::model::element::is_stream_entry;
 use crate::model::record::Record;
 use crate::model::store::{Store, StoreError};
 use crate::model::tables::{Definition, ItemKey};
-use crate::{Coverage, Element, Feature, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
+use crate::{Coverage, Element, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
 
+use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::record_merge::{Merged, RecordMerge, for_each_writer};
 use super::redis;
@@ -28,13 +29,11 @@ pub(super) enum Dependencies {
 }
 
 impl Dependencies {
-    pub(super) fn new(partition: PartitionId, cluster_version: u16) -> Self {
+    pub(super) fn new(partition: PartitionId) -> Self {
         match partition.kind() {
-            KeyspaceKind::Redis if Feature::Floors.is_in(cluster_version) => {
-                Self::Redis(KeyDependencies::new(partition, cluster_version))
-            }
+            KeyspaceKind::Http => Self::None,
+            KeyspaceKind::Redis => Self::Redis(KeyDependencies::new(partition)),
             KeyspaceKind::Tables => Self::Tables(ItemDependencies::new(partition)),
-            KeyspaceKind::Http | KeyspaceKind::Redis => Self::None,
         }
     }
 
@@ -129,7 +128,7 @@ pub(super) fn merge_record(
             // A torn relay may pass on a removal ahead of its change. Values are left out: a client's context may name a version that
             // has not arrived, and that tears nothing.
             let cluster_version = data.state().cluster_version;
-            if Feature::EarlyHttpRemovals.is_in(cluster_version)
+            if Rule::EarlyHttpRemovals.is_in(cluster_version)
                 && key.element != Element::Value
                 && let Some(theirs) = theirs
             {

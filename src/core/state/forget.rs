@@ -1,4 +1,4 @@
-//! What an erasure asks of the state of a partition. Since cluster version 11.
+//! What an erasure asks of the state of a partition.
 //!
 //! It finds the data of some keys. Ordinary writes then delete that, as they would for a client. Only the *remnants*, which a keyspace keeps
 //! on purpose and no client can delete, need a command of their own.

@@ -1,4 +1,4 @@
-//! All that one key has, of any type and in any kind of keyspace, with the writes behind it. Since cluster version 7.
+//! All that one key has, of any type and in any kind of keyspace, with the writes behind it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

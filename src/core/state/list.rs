@@ -29,7 +29,7 @@ pub enum Listed {
     Counters,
     /// Keys with a set or map that is not empty.
     Collections(Collection),
-    /// Keys of any type, also in a Redis keyspace. Since cluster version 7.
+    /// Keys of any type, also in a Redis keyspace.
     Keys,
 }
 
@@ -44,11 +44,11 @@ pub enum ListItem {
     Counter(i128),
     /// The key has a set or map.
     Collection,
-    /// The key's first element, which tells its type. Since cluster version 7.
+    /// The key's first element, which tells its type.
     Key(Element),
 }
 
-/// Asks for a page of a listing. Since cluster version 3.
+/// Asks for a page of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyQuery {
     /// What to list.

@@ -1,4 +1,4 @@
-//! The size of the live data in a partition of a Redis keyspace with `partitions`, for `max_bytes`. Since cluster version 7.
+//! The size of the live data in a partition of a Redis keyspace with `partitions`, for `max_bytes`.
 //!
 //! It is the sum of the [`live_bytes`] of all stored records, and changes wherever the digest does. So regions with equal digests have
 //! equal sizes. Nothing counts that has to wait for other regions before it is deleted: tombstones, reset counters, and the expiry of a
@@ -59,7 +59,7 @@ impl LiveSize {
 
 /// A record's contribution to the live size. The sum is stored, so this formula is part of the format.
 pub(super) fn live_bytes(key: &RecordKey, record: &Record) -> u64 {
-    // A flush must leave a cache empty, although it writes its log. No earlier release has such a key.
+    // A flush must leave a cache empty, although it writes its log.
     if KeyType::of(&key.element).is_none() || is_flushes_key(&key.key) {
         return 0;
     }

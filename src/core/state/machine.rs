@@ -6,20 +6,21 @@ use sterna_consensus::Position;
 
 use crate::model::digest::Tree;
 use crate::model::store::{ColumnFamily, Store, StoreError, save};
-use crate::{Feature, KeyspaceKind, Origin, PartitionId, Read, Wall};
+use crate::{KeyspaceKind, Origin, PartitionId, Read, Wall};
 
 use super::forget::forget;
 use super::garbage::Sweeper;
 use super::growth::Journal;
 use super::heads::{Converted, RecordWriter};
-use super::merge::{Merger, adopt};
+use super::merge::Merger;
+use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::record_merge::Arrival;
 use super::redis::RedisKeys;
 use super::staging::{Receiver, drop_overtaken_parts, learn_incarnations, merge_incarnations};
 use super::tables::{ShortStream, Tables};
 use super::write::Writer;
-use super::{Command, HEAD_BYTES_MAX, Reply, State, SweepProgress, growth, names};
+use super::{Command, HEAD_BYTES_MAX, Reply, State, SweepProgress, growth, migrate, names};
 
 /// The state machine. Records are in a store; this keeps what every command needs.
 #[derive(Clone, Debug)]
@@ -64,7 +65,7 @@ impl StateMachine {
     /// Whether [`StateMachine::convert`] has something to do.
     pub fn is_converting(&self) -> bool {
         self.data.id().kind() == KeyspaceKind::Redis
-            && Feature::HeadRows.is_in(self.data.state().cluster_version)
+            && Rule::HeadRows.is_in(self.data.state().cluster_version)
             && self.converted != Converted::All
     }
 
@@ -192,14 +193,8 @@ impl StateMachine {
                 reply =
                     Reply::Written(Writer::new(data).apply_writes(*clock, rules, writes, store)?);
             }
-            Command::Merge { page, rules } => {
-                reply = Merger::new(data, rules).merge_page(page, &[], store)?;
-                data.staging_mut().on_legacy_merge(partition, store);
-            }
-            Command::Adopt(peer) => {
-                reply = adopt(data, peer, store)?;
-                data.staging_mut().on_legacy_merge(partition, store);
-            }
+            Command::Merge { page, rules } => reply = migrate::merge(data, page, rules, store)?,
+            Command::Adopt(peer) => reply = migrate::adopt(data, peer, store)?,
             Command::Receive {
                 inbound,
                 rules,

@@ -4,9 +4,10 @@ use crate::model::digest::DIGEST_LEAVES;
 use crate::model::element::stored_leaf;
 use crate::model::record::{Record, Version, merge};
 use crate::model::store::{Span, Store, StoreError};
-use crate::{Coverage, Dot, Feature, PartitionId, Read, RecordKey};
+use crate::{Coverage, Dot, PartitionId, Read, RecordKey};
 
 use super::heads::RecordWriter;
+use super::migrate::Rule;
 use super::partition::{PartitionData, large_value_of};
 use super::read::{read_record, without_cleared};
 use super::record_merge::{Arrival, Merged, RecordMerge, for_each_writer, is_conflict};
@@ -267,7 +268,7 @@ impl<'a> Merger<'a> {
 
         if let Some(origin) = self.data.state().origin
             && !keys.is_empty()
-            && Feature::Feed.is_in(self.data.state().cluster_version)
+            && Rule::Feed.is_in(self.data.state().cluster_version)
         {
             let after = self.data.state().coverage.applied.get(origin);
             self.data

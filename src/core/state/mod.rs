@@ -21,11 +21,11 @@ mod heads;
 mod index;
 mod inspect;
 mod key_names;
-mod legacy;
 mod list;
 mod live;
 mod machine;
 mod merge;
+mod migrate;
 mod names;
 mod outgoing;
 mod partition;
@@ -57,9 +57,11 @@ use crate::model::codec::CodingError;
 use crate::model::digest::Tree;
 use crate::model::store::{ColumnFamily, Span, StoreError, Visit, decode_value, load};
 use crate::{
-    CLUSTER_VERSION, Coverage, FIRST_CLUSTER_VERSION, Feature, Origin, PartitionId, Read, Record,
-    RecordKey, RegionId, Timestamp, VersionVector, Wall,
+    CLUSTER_VERSION, Coverage, FIRST_CLUSTER_VERSION, Origin, PartitionId, Read, Record, RecordKey,
+    RegionId, Timestamp, VersionVector, Wall,
 };
+
+use migrate::Rule;
 
 pub use crate::model::element::KeyType;
 pub use crate::model::element::STREAM_POSITION_BYTES;
@@ -89,7 +91,6 @@ pub use heads::{
 };
 pub use inspect::{InspectedElement, InspectedVersion, Inspection, inspect};
 pub use key_names::{Deadline, KeyName, NamesPage, NamesQuery, SweepPlan, Sweepable, key_names};
-pub use legacy::{LeafRecords, leaf_records};
 pub use list::{KeyPage, KeyQuery, ListItem, ListPage, ListQuery, Listed, conflicts, keys, list};
 pub use live::LiveSize;
 pub use machine::StateMachine;
@@ -200,7 +201,7 @@ impl State {
     /// cluster version 1 keeps them until all regions have reached that time.
     fn responses_until(&self) -> Wall {
         let collected_at = self.coverage.collected_at;
-        let until = if !Feature::ExpiryWithoutAllRegions.is_in(self.cluster_version) {
+        let until = if !Rule::ExpiryWithoutAllRegions.is_in(self.cluster_version) {
             collected_at
         } else {
             collected_at.max(self.closed_timestamp)

@@ -21,14 +21,14 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// No records yet, of a partition with this cluster version.
-    pub fn new(partition: PartitionId, cluster_version: u16) -> Self {
+    /// An empty collection for the records of a partition.
+    pub fn of(partition: PartitionId) -> Self {
         Self {
             records: Vec::new(),
             bytes: 0,
             overhead: 0,
             partition,
-            dependencies: Dependencies::new(partition, cluster_version),
+            dependencies: Dependencies::new(partition),
         }
     }
 

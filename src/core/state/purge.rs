@@ -1,4 +1,4 @@
-//! What a purge asks of the state of a partition. Since cluster version 11.
+//! What a purge asks of the state of a partition.
 //!
 //! Sweeps remove nearly all deleted data by themselves, so a purge mostly watches them. `docs/internals/purge.md` has its steps.
 

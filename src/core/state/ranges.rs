@@ -1,4 +1,4 @@
-//! Compares ranges of records between two regions, for anti-entropy. Since cluster version 9.
+//! Compares ranges of records between two regions, for anti-entropy.
 //!
 //! One region [summarises](summarize) a scope by the hashes of its parts, and the other [says](examine) which of them differ. Those are the
 //! next scopes. The Merkle tree gives the first three levels without reading a record. Below its leaves, a range is divided by the number
@@ -181,8 +181,7 @@ pub fn examine(
     store: &impl Read,
 ) -> Result<Vec<Finding>, StoreError> {
     let all = partition_span(partition, partitions);
-    let cluster_version = super::State::load(partition, store)?.cluster_version;
-    let mut outgoing = Outgoing::new(partition, cluster_version);
+    let mut outgoing = Outgoing::of(partition);
     let mut budget = ANSWER_COST_MAX;
 
     let mut findings = Vec::new();

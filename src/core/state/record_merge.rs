@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use crate::model::record::{Conflict, Record, Version};
 use crate::model::store::{Store, StoreError};
-use crate::{Coverage, Dot, Element, Feature, RecordKey, RegionId, Wall};
+use crate::{Coverage, Dot, Element, RecordKey, RegionId, Wall};
 
 use super::contention::{collision_between, collision_of};
+use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::read::{read_record, without_cleared};
 use super::{ChangeLogEntry, Collision, Reply, Rules, data_model};
@@ -197,7 +198,7 @@ pub(super) fn is_conflict(data: &PartitionData, ours: &Version, theirs: &Version
 
 /// Visits the changes whose entries in the logs name a record.
 pub(super) fn for_each_writer(cluster_version: u16, record: &Record, mut visit: impl FnMut(Dot)) {
-    if !Feature::EarlyRemovals.is_in(cluster_version) {
+    if !Rule::EarlyRemovals.is_in(cluster_version) {
         record.for_each_version(|_, dot| visit(dot));
     } else if let Record::Clear(clear) = record {
         // A clear also names the changes of other records.
@@ -214,7 +215,7 @@ fn is_same_clear(data: &PartitionData, ours: Option<&Record>, merged: Option<&Re
         return false;
     };
 
-    Feature::EarlyRemovals.is_in(data.state().cluster_version) && ours.includes(merged)
+    Rule::EarlyRemovals.is_in(data.state().cluster_version) && ours.includes(merged)
 }
 
 /// Two copies of a version may differ: one has lost its expired value, or is a floor with a later flush.
@@ -222,5 +223,5 @@ fn are_same_version(data: &PartitionData, ours: Option<&Record>, theirs: Option<
     let (Some(Record::Latest(ours)), Some(Record::Latest(theirs))) = (ours, theirs) else {
         return false;
     };
-    ours.rank() == theirs.rank() && Feature::LastingTombstones.is_in(data.state().cluster_version)
+    ours.rank() == theirs.rank() && Rule::LastingTombstones.is_in(data.state().cluster_version)
 }

@@ -1,4 +1,4 @@
-//! The scan that fills a region which is behind the change log. Since cluster version 9.
+//! The scan that fills a region which is behind the change log.
 //!
 //! The source reads its records in stored order, and leaves out those that the region has. Each batch says: "in this range, you now have
 //! all changes of my version vector". The receiver stores how far the ranges reach, and which changes all of them include. So neither
@@ -157,7 +157,7 @@ impl State {
             Default::default()
         };
 
-        let mut outgoing = Outgoing::new(partition, self.cluster_version);
+        let mut outgoing = Outgoing::of(partition);
         repeat_tombstones(partition, &query.from, &mut outgoing, store)?;
 
         let mut to = ScanCursor::End;

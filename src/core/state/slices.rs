@@ -1,4 +1,4 @@
-//! What [scans](super::scan) have brought beyond the version vector. Since cluster version 9.
+//! What [scans](super::scan) have brought beyond the version vector.
 //!
 //! The source of a scan goes on writing, so later batches have more changes than the first, and than the region can adopt. The region
 //! remembers these for equal *slices* of the partition, so that neither a log nor another scan sends their records again.

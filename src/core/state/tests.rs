@@ -8,8 +8,8 @@ use sterna_consensus::Position;
 
 use super::partition::PartitionData;
 use super::{
-    Command, KeyChange, KeyTime, NamesQuery, PageQuery, ReplicationBatch, Reply, Rules,
-    SWEEP_BUDGET, StateMachine, estimate_size, key_names, read_record,
+    Command, Inbound, KeyChange, KeyTime, NamesQuery, PageQuery, ReplicationBatch, Reply, Rules,
+    SWEEP_BUDGET, StagingLimits, StagingMode, StateMachine, estimate_size, key_names, read_record,
 };
 use crate::{
     CLUSTER_VERSION, Clear, Collection, ColumnFamily, Dot, Element, KeyspaceId, Observed, Origin,
@@ -35,6 +35,19 @@ fn rules(has_siblings: bool) -> Rules {
     }
 }
 
+/// The command that merges a batch at once.
+pub(super) fn receive(page: ReplicationBatch) -> Command {
+    Command::Receive {
+        inbound: Inbound::Changes(page, Vec::new()),
+        rules: Rules::default(),
+        limits: StagingLimits {
+            mode: StagingMode::default(),
+            step_bytes: u64::MAX,
+            outline_bytes_min: usize::MAX,
+        },
+    }
+}
+
 struct Region {
     machine: StateMachine,
     store: SlowStore,
@@ -43,6 +56,10 @@ struct Region {
 
 impl Region {
     fn new() -> Self {
+        Self::at_version(CLUSTER_VERSION)
+    }
+
+    fn at_version(cluster_version: u16) -> Self {
         let store = SlowStore::default();
         let machine = StateMachine::open(PARTITION, 1, &store).unwrap();
         let mut region = Self {
@@ -51,11 +68,6 @@ impl Region {
             index: 0,
         };
         region.apply(&Command::StartIncarnation { origin: ORIGIN });
-        region
-    }
-
-    fn at_version(cluster_version: u16) -> Self {
-        let mut region = Self::new();
         region.apply(&Command::Raise { cluster_version });
         region
     }
@@ -167,8 +179,7 @@ fn a_log_can_be_truncated_inside_an_entry() {
         complete_until: None,
         clears: Vec::new(),
     };
-    let rules = rules(false);
-    region.apply(&Command::Merge { page, rules });
+    region.apply(&receive(page));
     region.apply(&Command::TruncateLog { origin, upto: 5 });
     let page_after = |after| {
         let query = PageQuery {
@@ -245,7 +256,7 @@ fn put(element: Element, value: Bytes) -> WriteOp {
     }))
 }
 
-/// The work of deleting grows with what is deleted, not with its square.
+/// The work of deleting grows with what is deleted, not with its square. That holds for the replay of old sweeps, too.
 #[test]
 fn a_large_delete_costs_in_proportion_to_its_size() {
     const COUNT: usize = 20_000;
@@ -269,7 +280,7 @@ fn a_large_delete_costs_in_proportion_to_its_size() {
 
 #[test]
 fn a_sweep_takes_many_cleared_collections_and_never_passes_those_that_have_gone() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     for round in 0..50 {
         for number in 0..30 {
             let key = format!("{round}-{number}");
@@ -283,7 +294,7 @@ fn a_sweep_takes_many_cleared_collections_and_never_passes_those_that_have_gone(
 
 #[test]
 fn sweeps_are_short_and_the_same_whatever_a_replica_remembers() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     for (key, count) in [("a", 700), ("b", 9), ("c", 3_000), ("d", 400)] {
         region.write(key.into(), members(0..count), false);
         region.write(key.into(), CLEAR, false);
@@ -306,7 +317,7 @@ fn sweeps_are_short_and_the_same_whatever_a_replica_remembers() {
 
 #[test]
 fn a_second_clear_is_swept_from_the_first_member_on() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     for _ in 0..2 {
         region.write("set".into(), members(0..2_000), false);
         region.write("set".into(), CLEAR, false);
@@ -325,7 +336,7 @@ fn a_second_clear_is_swept_from_the_first_member_on() {
 
 #[test]
 fn deadlines_that_have_gone_are_not_read_again() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     let expire = |millis: u64| put(Element::Expiry, millis.to_be_bytes().to_vec().into());
     for number in 1..=1_000 {
         region.write(number.to_string(), expire(number), false);
@@ -341,7 +352,7 @@ fn deadlines_that_have_gone_are_not_read_again() {
 
 #[test]
 fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     for number in 0..20_000 {
         region.write(number.to_string(), put(Element::Value, Bytes::new()), false);
         if number >= 3 {
@@ -367,7 +378,7 @@ fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
 
 #[test]
 fn a_size_is_exact_while_it_is_small_and_then_estimated_from_few_records() {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     let size =
         |region: &Region| estimate_size(PARTITION, 1, 1_000, Wall(1), &region.store).unwrap();
     let value = || WriteOp::Put {
@@ -398,7 +409,7 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
     use crate::node::{Applier, SnapshotCursor, StoreOp, snapshot_chunk};
     use crate::state::audit;
 
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     region.write("set".into(), members(0..25_000), false);
     region.machine.skip(Position { term: 1, index: 9 });
     let store = &mut region.store;
@@ -423,7 +434,7 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
 
 /// Whether the repair of a clear becomes a change of the region's own. It has applied the `known` changes.
 fn logs_repair(ours: &Clear, theirs: Clear, known: Dot) -> bool {
-    let mut region = Region::at_version(CLUSTER_VERSION);
+    let mut region = Region::new();
     let key = RecordKey::new("k".into(), Element::Clear(Collection::Set));
     let ours = Record::Clear(ours.clone());
 

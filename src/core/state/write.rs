@@ -14,6 +14,7 @@ use super::change::{Change, OpResult};
 use super::elements::Elements;
 use super::feed::last_writes::FlushPages;
 use super::heads::RecordWriter;
+use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::redis::RedisKeys;
 use super::tables::{Tables, drops_table};
@@ -22,7 +23,7 @@ use super::{Denied, Rules, Write, WriteOp, Written, names};
 /// The stored response to a write with an idempotency key.
 struct Response {
     written: Written,
-    /// From cluster version 3 on: the hash of the write.
+    /// The hash of the write. Responses from before [`Rule::WriteHash`] have none.
     hash: Option<u64>,
 }
 
@@ -172,7 +173,7 @@ impl<'a> Writer<'a> {
         }
         let timestamp = self.data.state().closed_timestamp.max(write.after).next();
         // After a clock error, timestamps stay ahead until the clock has caught up. Times to live run by the clock, as for reads.
-        let now = if Feature::ExpiryByClock.is_in(self.data.state().cluster_version) {
+        let now = if Rule::ExpiryByClock.is_in(self.data.state().cluster_version) {
             clock
         } else {
             timestamp
@@ -209,12 +210,12 @@ impl<'a> Writer<'a> {
             // Responses expire by timestamps, so add the time by which those are ahead of the clock.
             let ahead = timestamp.micros.saturating_sub(now.micros);
             let kept_until = Wall(key.expires.0.saturating_add(ahead));
-            let has_place = Feature::Growth.is_in(self.data.state().cluster_version);
+            let has_place = Rule::Growth.is_in(self.data.state().cluster_version);
             let place = has_place.then(|| self.partition.kind().place(&write.key));
             self.data.index_response(kept_until, key.id, place, store);
             let response = Response {
                 written,
-                hash: Feature::WriteHash
+                hash: Rule::WriteHash
                     .is_in(self.data.state().cluster_version)
                     .then(|| hash_of(&write.op)),
             };
@@ -323,7 +324,7 @@ impl<'a> Writer<'a> {
                 }
             }
             WriteOp::Clear(collection) => self.elements().clear(*collection, change, store)?,
-            WriteOp::Change(wanted) => self.redis().update_key_v4(wanted, change, store)?,
+            WriteOp::Change(wanted) => self.redis().apply_change(wanted, change, store)?,
             WriteOp::Update(update) => self.redis().update_key_v7(update, change, store)?,
             WriteOp::LifecycleUpdate(update, life, trimmed) => {
                 for range in trimmed {

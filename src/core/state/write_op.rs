@@ -77,28 +77,28 @@ pub enum WriteOp {
     },
     /// Removes all members or fields.
     Clear(Collection),
-    /// Changes elements of a key. Since cluster version 4. Up to cluster version 6, it is the effect of command batches.
+    /// Changes elements of a key. Imports delete fields with it. Up to cluster version 6, it was the effect of command batches.
     Change(Box<KeyChange>),
-    /// The effect of command batches at cluster version 7.
+    /// The effect of command batches at cluster version 7. It is only replayed.
     Update(Box<KeyUpdate>),
-    /// The effect of command batches at cluster version 8.
+    /// The effect of command batches at cluster version 8. It is only replayed.
     LifecycleUpdate(Box<KeyUpdate>, Life, Vec<TrimRange>),
-    /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions. Since cluster version 8.
+    /// Flushes one database of a cache, or all: older keys are deleted when they arrive from other regions.
     Flush(Option<u8>),
-    /// A compare-and-set of any element. Since cluster version 8.
+    /// A compare-and-set of any element.
     Edit(Box<Edit>),
-    /// Changes tables. The effects name their own keys. Since cluster version 8.
+    /// Changes tables. The effects name their own keys.
     Tables(Vec<Effect>),
-    /// Resets the counter or a counter field, and gives it a [base](crate::Sum::is_base). Since cluster version 9.
+    /// Resets the counter or a counter field, and gives it a [base](crate::Sum::is_base).
     SetCounter(Element, i64),
-    /// Like a [`WriteOp::Put`] of each value in a `siblings` keyspace, with the higher limits of a restore. Since cluster version 9.
+    /// Like a [`WriteOp::Put`] of each value in a `siblings` keyspace, with the higher limits of a restore.
     PutSiblings {
         /// The values, the latest last.
         values: Vec<Bytes>,
         /// The versions that they replace.
         context: VersionVector,
     },
-    /// The effect of command batches. Since cluster version 9.
+    /// The effect of command batches.
     CausalUpdate(
         #[serde(with = "crate::state::whole_update")] Box<KeyUpdate>,
         Life,
@@ -231,6 +231,6 @@ pub enum Denied {
     Siblings,
     /// The region's share of the counter would overflow 64 bits.
     CounterRange,
-    /// Another write had the same idempotency key. Since cluster version 3.
+    /// Another write had the same idempotency key.
     OtherWrite,
 }

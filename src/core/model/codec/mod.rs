@@ -19,6 +19,10 @@ use bounded::{Bounded, Memory};
 
 pub(crate) use extended::ExtendedOption;
 
+/// The content of a variant that is neither stored nor sent any more. The variant stays, because variants are numbered by their position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub enum Retired {}
+
 /// Why a value could not be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodingError {

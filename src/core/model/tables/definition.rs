@@ -136,7 +136,7 @@ pub struct Schema {
     pub indexes: BTreeSet<IndexKey>,
     /// The attribute that says when an item expires, in seconds since 1970.
     pub expiry: Option<String>,
-    /// The latest stream. Since cluster version 9.
+    /// The latest stream.
     pub stream: Option<Box<StreamSpec>>,
 }
 
@@ -204,7 +204,7 @@ impl IndexKey {
     }
 
     /// The attributes of the partition key, and then those of the sort key, if there is one. The two have different limits, which tells
-    /// them apart. Only since cluster version 11 can a part have several attributes.
+    /// them apart. A part may have several attributes.
     pub fn parts(&self) -> impl Iterator<Item = &[KeyAttribute]> {
         self.0.chunk_by(|one, next| one.bytes_max == next.bytes_max)
     }

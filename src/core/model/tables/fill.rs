@@ -1,4 +1,4 @@
-//! A *fill* is a hidden generation of a table, which a restore writes and then switches to. Since cluster version 9.
+//! A *fill* is a hidden generation of a table, which a restore writes and then switches to.
 //!
 //! Its state is in [records](FillRecord) that are stored, copied and merged like definitions, under names that no table can have.
 

@@ -1,4 +1,4 @@
-//! What the core knows of tables: definitions, the keys of items, and requests. It knows no expressions. Since cluster version 8.
+//! What the core knows of tables: definitions, the keys of items, and requests. It knows no expressions.
 //!
 //! An item is one record, and merges by last writer wins. Each partition also has a record with the [`Definition`] of each table, and
 //! [derives rows](crate::state::tables) from both.

@@ -1,5 +1,5 @@
 //! The *redo log* of a partition has what its latest transactions have written. Readers of the change feed complete transactions from
-//! it. Since cluster version 9.
+//! it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -40,11 +40,11 @@ pub enum TableRead {
     },
     /// Gets [`TableData::Versions`].
     Versions(Vec<RecordKey>),
-    /// Gets [`TableData::Redo`], which has no entries without a query. Since cluster version 9.
+    /// Gets [`TableData::Redo`], which has no entries without a query.
     Redo(Option<RedoQuery>),
-    /// Gets [`TableData::Rows`]. Unlike [`TableRead::Range`], it counts DynamoDB's sizes. Since cluster version 9.
+    /// Gets [`TableData::Rows`]. Unlike [`TableRead::Range`], it counts DynamoDB's sizes.
     Rows(RangeQuery, RowFormat),
-    /// Gets [`TableData::Stream`]. Since cluster version 9.
+    /// Gets [`TableData::Stream`].
     Stream(StreamRead),
 }
 
@@ -121,11 +121,11 @@ pub enum TableData {
     Versions(Vec<Option<u64>>),
     /// The end of the redo log. `None` if the log does not reach back to the position, or the answer would be too large.
     Redo(Option<RedoTail>),
-    /// The partition lacks items of a restored table so far. Since cluster version 9.
+    /// The partition lacks items of a restored table so far.
     Incomplete,
-    /// Items in order. Since cluster version 9.
+    /// Items in order.
     Rows(Rows),
-    /// Streams, shards or their records. Since cluster version 9.
+    /// Streams, shards or their records.
     Stream(StreamData),
 }
 
@@ -167,11 +167,11 @@ pub enum TableTask {
     Forget(TransactionId),
     /// Gets [`TableOutcome::Overdue`].
     FindOverdue,
-    /// Decides about a fill. Since cluster version 9.
+    /// Decides about a fill.
     Fill(FillTask),
-    /// Reserves a token for one request. Gets [`TableOutcome::TokenReused`] if another has it. Since cluster version 9.
+    /// Reserves a token for one request. Gets [`TableOutcome::TokenReused`] if another has it.
     ClaimToken(TokenClaim),
-    /// Takes back the claim of an attempt that has written nothing. Since cluster version 9.
+    /// Takes back the claim of an attempt that has written nothing.
     ReleaseToken(TokenClaim),
 }
 
@@ -274,9 +274,9 @@ pub enum Extras {
     None,
     /// [`ActionResult::ConditionFailed`] has the item.
     ItemOnFailure,
-    /// A success is [`ActionResult::Metered`]. Since cluster version 9.
+    /// A success is [`ActionResult::Metered`].
     Capacity,
-    /// Both. Since cluster version 9.
+    /// Both.
     Both,
 }
 
@@ -366,13 +366,13 @@ pub enum TableOutcome {
     InProgress,
     /// Transactions that have been open for so long that their coordinator may have failed.
     Overdue(Vec<Transaction>),
-    /// The partition lacks items of a restored table so far. Since cluster version 9.
+    /// The partition lacks items of a restored table so far.
     Incomplete,
-    /// The restore has no open fill of the table. Since cluster version 9.
+    /// The restore has no open fill of the table.
     FillEnded,
-    /// A fill cannot replace the table, which is protected against deletion. Since cluster version 9.
+    /// A fill cannot replace the table, which is protected against deletion.
     Protected,
-    /// The result of an earlier attempt without the large item that it has returned, and the hash of that. Since cluster version 9.
+    /// The result of an earlier attempt without the large item that it has returned, and the hash of that.
     Abridged(ActionResult, u128),
 }
 
@@ -392,7 +392,7 @@ pub enum ActionResult {
     Invalid(String),
     /// A transaction has an intent on the item.
     Conflict,
-    /// Like [`ActionResult::Done`], with all that counts as capacity. Since cluster version 9.
+    /// Like [`ActionResult::Done`], with all that counts as capacity.
     Metered {
         /// What [`Action::returns`] asks for.
         attributes: Option<Bytes>,
@@ -451,11 +451,11 @@ pub enum Effect {
     Remember(u128, u16, Bytes),
     /// Replaces or deletes a row that no other region sees.
     Local(LocalKey, Option<Bytes>),
-    /// Adds the items of this write to the redo log, with this [`RedoEntry::id`](super::RedoEntry::id). Since cluster version 9.
+    /// Adds the items of this write to the redo log, with this [`RedoEntry::id`](super::RedoEntry::id).
     Redo(Option<TransactionId>),
-    /// Like [`Effect::Remember`], but only while the partition has room for such responses. Since cluster version 9.
+    /// Like [`Effect::Remember`], but only while the partition has room for such responses.
     RememberLarge(u128, u16, Bytes),
-    /// Like [`Effect::Remember`], for a value that changes. Since cluster version 9.
+    /// Like [`Effect::Remember`], for a value that changes.
     Renew {
         /// The idempotency key.
         id: u128,

@@ -1,4 +1,4 @@
-//! The *stream* of a table has the changes of its items as one region has shown them. Since cluster version 9.
+//! The *stream* of a table has the changes of its items as one region has shown them.
 //!
 //! Each incarnation of a partition writes one *shard* of it. `docs/internals/tables.md` has the rules.
 

@@ -1,4 +1,4 @@
-//! Typed requests for the evaluator, such as those of HTTP clients, as opposed to Redis commands. Since cluster version 7.
+//! Typed requests for the evaluator, such as those of HTTP clients, as opposed to Redis commands.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Command batches: commands whose effect depends on what is stored. Since cluster version 4.
+//! Command batches: commands whose effect depends on what is stored.
 //!
 //! The leader of a partition passes them to its evaluator one after another, and proposes what they change as one log entry. So the log
 //! does not depend on the commands, and this crate does not know them.
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::model::codec::Retired;
 use crate::model::tables::{TableOutcome, TableTask};
 use crate::state::{KeyTime, Sweepable};
 use crate::{
@@ -57,11 +58,11 @@ pub enum Task {
         /// How the effects are reported to clients that cache keys.
         hints: TrackingHints,
     },
-    /// All statements of a command batch together, as nodes send them up to cluster version 6. They get [`TaskOutcome::Resp`].
-    Legacy(CommandBatch),
+    /// A placeholder.
+    Legacy(Retired),
     /// A typed request. It gets [`TaskOutcome::Key`].
     Key(KeyRequest),
-    /// A change of tables. It gets [`TaskOutcome::Table`]. Since cluster version 8.
+    /// A change of tables. It gets [`TaskOutcome::Table`].
     Table(TableTask),
     /// [`Task::Commands`] whose replies may be the only copy of what they remove. If another node has forwarded them, the log entry with
     /// their effects also has their replies, so that these outlast the leader. Since cluster version 12.
@@ -152,7 +153,7 @@ pub enum WriteAccess {
     All,
     /// Nothing.
     None,
-    /// Only keys and items that it names. Since cluster version 9.
+    /// Only keys and items that it names.
     Data,
 }
 
@@ -304,11 +305,12 @@ pub enum Wanted {
 pub enum TaskOutcome {
     /// Resend the batch: it has waited for data or for a large key, or has done only part of its work.
     SendAgain,
-    /// The replies to all statements, in the client's protocol.
+    /// The replies to all statements, in the client's protocol. Only a leader of the previous release answers like that, to
+    /// [`Operation::Evaluate`](crate::Operation::Evaluate).
     Resp(Bytes),
-    /// The replies to the first statements. The others were not executed. Since cluster version 7.
+    /// The replies to the first statements. The others were not executed.
     Replies(#[serde(with = "reply")] Vec<Reply>),
-    /// The answer, and for each region the timestamp of the latest change that it may depend on or have made. Since cluster version 7.
+    /// The answer, and for each region the timestamp of the latest change that it may depend on or have made.
     Key(Box<KeyAnswer>, Observation),
     /// The outcome of [`Task::Table`].
     Table(Box<TableOutcome>),

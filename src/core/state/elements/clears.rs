@@ -6,10 +6,11 @@ use std::ops::ControlFlow;
 use crate::model::element::{FIELD_DEADLINE, cleared_tags, stored_key};
 use crate::model::store::{Span, Store, StoreError, continue_if};
 use crate::state::change::Change;
+use crate::state::migrate::Rule;
 use crate::state::scan_records;
 use crate::{
-    Clear, Collection, Dot, Element, Feature, KeyspaceKind, Observed, Record, RecordKey, Trim,
-    TrimRange, VersionVector,
+    Clear, Collection, Dot, Element, KeyspaceKind, Observed, Record, RecordKey, Trim, TrimRange,
+    VersionVector,
 };
 
 use super::Elements;
@@ -18,7 +19,7 @@ impl Elements<'_> {
     /// The changes before this one that the region has applied.
     fn applied_before(&self, change: &Change<'_>) -> VersionVector {
         let mut applied = self.data.state().coverage.applied.clone();
-        if Feature::Redis.is_in(self.data.state().cluster_version) {
+        if Rule::Redis.is_in(self.data.state().cluster_version) {
             // Earlier writes of the same log entry.
             applied.add(Dot {
                 number: change.dot.number.saturating_sub(1),
@@ -50,7 +51,7 @@ impl Elements<'_> {
         let (applied, has_ahead) = (self.applied_before(change), self.has_ahead());
         let prefix = stored_key(self.partition.records(), change.key);
         let may_hide_sums = self.partition.kind() == KeyspaceKind::Redis
-            && Feature::ClearedSums.is_in(self.data.state().cluster_version);
+            && Rule::ClearedSums.is_in(self.data.state().cluster_version);
 
         let mut ahead = BTreeSet::new();
         let mut early_counters = Vec::new();
@@ -169,7 +170,7 @@ impl Elements<'_> {
             all,
             trims: trims.into_iter().collect(),
         };
-        if Feature::LastingTombstones.is_in(self.data.state().cluster_version) {
+        if Rule::LastingTombstones.is_in(self.data.state().cluster_version) {
             clear.trims.push(Trim::writer(change.dot));
         }
         if let Some(Record::Clear(before)) = self.data.load(&key, store)? {

@@ -1,4 +1,4 @@
-//! Compare-and-set of any element, in keyspaces without an evaluator. Since cluster version 8.
+//! Compare-and-set of any element, in keyspaces without an evaluator.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

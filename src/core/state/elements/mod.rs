@@ -7,9 +7,10 @@ use bytes::Bytes;
 
 use crate::model::record::{Record, Siblings, Sum, Version, counter_value};
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value};
+use crate::state::migrate::Rule;
 use crate::{
-    Addition, Direction, Dot, Element, Extra, Feature, Limits, PartitionId, Read, RecordKey,
-    ScoreCondition, Timestamp, VersionVector,
+    Addition, Direction, Dot, Element, Extra, Limits, PartitionId, Read, RecordKey, ScoreCondition,
+    Timestamp, VersionVector,
 };
 
 use super::change::{Change, OpResult};
@@ -219,7 +220,7 @@ impl<'a> Elements<'a> {
         let supersedes = is_there
             && value.is_some()
             && siblings.versions.iter().all(is_own)
-            && Feature::Superseding.is_in(self.data.state().cluster_version);
+            && Rule::Superseding.is_in(self.data.state().cluster_version);
         if supersedes {
             siblings.versions.clear();
         } else {

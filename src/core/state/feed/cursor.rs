@@ -1,4 +1,4 @@
-//! Spreads a change that is too large for one page over several. Since cluster version 9.
+//! Spreads a change that is too large for one page over several.
 //!
 //! A change can be large in two ways:
 //!

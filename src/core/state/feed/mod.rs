@@ -66,7 +66,7 @@ impl FeedPosition {
     };
 }
 
-/// Asks for a page of the feed. Since cluster version 5.
+/// Asks for a page of the feed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FeedQuery {
     /// The reader's position.
@@ -132,7 +132,7 @@ pub enum VisibleValue {
         /// When the key expires.
         expires: Option<Wall>,
     },
-    /// Like [`VisibleValue::Object`], with fractions or sketches among the additions. Since cluster version 7.
+    /// Like [`VisibleValue::Object`], with fractions or sketches among the additions.
     Extended {
         /// The last written value.
         written: Option<Bytes>,
@@ -141,7 +141,7 @@ pub enum VisibleValue {
         /// When the key expires.
         expires: Option<Wall>,
     },
-    /// A field of a Redis hash that has a deadline of its own. Since cluster version 9.
+    /// A field of a Redis hash that has a deadline of its own.
     ExpiringField {
         /// The last written value.
         written: Option<Bytes>,

@@ -1,4 +1,4 @@
-//! Reports the type that appears when the last field of a hash expires. Since cluster version 9.
+//! Reports the type that appears when the last field of a hash expires.
 //!
 //! Regions may create a key as a hash and as a later type, which the hash then hides. The expiry of a field writes nothing, so no change
 //! log tells when that ends. Instead, the cursor remembers when such fields expire, and the index of deadlines finds their keys.

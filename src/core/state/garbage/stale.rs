@@ -1,4 +1,4 @@
-//! Stale entries in the index of garbage. Since cluster version 11.
+//! Stale entries in the index of garbage.
 //!
 //! A value with a time to live gets an entry for its expiry, which has the name of its record. If the value is deleted earlier, the entry
 //! stays until its time, because to find it would cost each write a lookup. A purge cannot wait that long.

@@ -9,11 +9,12 @@ use crate::model::clear::Clear;
 use crate::model::element::{cleared_tags, stored_key};
 use crate::model::record::Record;
 use crate::model::store::{ColumnFamily, Span, Store, StoreError, decode_value, save};
+use crate::state::migrate::Rule;
 use crate::state::partition::PartitionData;
 use crate::state::redis::RedisKeys;
 use crate::state::tables::Tables;
 use crate::state::{names, scan_records};
-use crate::{Element, Feature, PartitionId, RecordKey, Wall};
+use crate::{Element, PartitionId, RecordKey, Wall};
 
 /// What one sweep spends on each kind of garbage, so that client writes need not wait long. See [`sweep_cost`].
 pub(crate) const SWEEP_BUDGET: usize = 512;
@@ -109,7 +110,7 @@ impl<'a> Sweeper<'a> {
 
     /// Whether sweeps count all that they read. If not, a sweep takes one cleared collection, and counts only deletions, of any size.
     fn has_bounded_sweeps(&self) -> bool {
-        Feature::BoundedSweep.is_in(self.data.state().cluster_version)
+        Rule::BoundedSweep.is_in(self.data.state().cluster_version)
     }
 
     /// Deletes tombstones and expired versions.
@@ -180,7 +181,7 @@ impl<'a> Sweeper<'a> {
         let coverage = &self.data.state().coverage;
         let at = Wall(coverage.collected_at.micros);
         let mut expired = siblings.versions.iter().filter(|one| !one.is_live(at));
-        Feature::ExpiryByClock.is_in(self.data.state().cluster_version)
+        Rule::ExpiryByClock.is_in(self.data.state().cluster_version)
             && expired.any(|version| !coverage.collected.covers(version.dot))
     }
 

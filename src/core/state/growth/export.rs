@@ -1,21 +1,19 @@
 //! Reads a page of a parent from a snapshot: the rows that the journal names, and the next slice of a scan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use crate::model::store::{
     ColumnFamily, Span, StoreError, continue_if, decode_value, load, without_checksum,
 };
-use crate::model::tables::{Definition, ItemKey, split_key};
+use crate::model::tables::{Definition, split_key};
 use crate::state::growth::{CopyPosition, Inheritance, Page, PageQuery, Response, Scan};
 use crate::state::index::names_in;
 use crate::state::merge::partition_span;
 use crate::state::tables::all_shards;
 use crate::state::{load_record, names, scan_records};
-use crate::{
-    Element, Feature, KeyspaceKind, PartitionId, Read, Record, RecordKey, State, Token, Wall,
-};
+use crate::{Element, KeyspaceKind, PartitionId, Read, Record, RecordKey, State, Token, Wall};
 
 use super::journal::TRUNCATED_MAX;
 use super::{Journal, RowKey, progress};
@@ -57,14 +55,12 @@ pub(super) fn page(
         store,
         page,
         bytes: 0,
-        sends_deletions: Feature::BoundedResponses.is_in(state.cluster_version),
         share_bytes,
     };
     // Definitions come before their items, so that children need not build the indexes afterwards.
-    let scans_definitions = partition.kind() == KeyspaceKind::Tables
-        && Feature::DefinitionsFirst.is_in(state.cluster_version);
+    let has_tables = partition.kind() == KeyspaceKind::Tables;
     let scan = match &from.scan {
-        Scan::Start if scans_definitions => reader.scan_definitions(partitions, &[])?,
+        Scan::Start if has_tables => reader.scan_definitions(partitions, &[])?,
         Scan::Definitions(after) => reader.scan_definitions(partitions, after)?,
         Scan::Start => reader.scan_records(partitions, &[])?,
         Scan::Records(after) => reader.scan_records(partitions, after)?,
@@ -74,12 +70,7 @@ pub(super) fn page(
     // A large record fills a page by itself.
     reader.bytes = reader.bytes.saturating_sub(share_bytes);
 
-    let is_sparse = Feature::SparsePages.is_in(state.cluster_version);
-    let scanned = if is_sparse { &scan } else { &Scan::Done };
-    let journal = Some(reader.add_changes(after, scanned)?);
-    if !scans_definitions {
-        reader.add_definitions()?;
-    }
+    let journal = Some(reader.add_changes(after, &scan)?);
     reader
         .page
         .records
@@ -115,8 +106,6 @@ struct Reader<'a, S> {
     page: Page,
     bytes: usize,
     share_bytes: usize,
-    /// Whether children learn of responses that are gone. Otherwise their streams would exceed their limits.
-    sends_deletions: bool,
 }
 
 impl<S: Read> Reader<'_, S> {
@@ -242,26 +231,14 @@ impl<S: Read> Reader<'_, S> {
                 place,
                 value,
             });
-        } else if self.sends_deletions {
+        } else {
+            // Children must learn that the response is gone. Otherwise their streams would exceed their limits.
             self.page.responses.push(Response {
                 id,
                 until,
                 place: None,
                 value: Bytes::new(),
             });
-        }
-        Ok(())
-    }
-
-    /// At cluster version 8, each page repeats the definitions of its tables.
-    fn add_definitions(&mut self) -> Result<(), StoreError> {
-        let tables = self
-            .page
-            .records
-            .iter()
-            .filter_map(|(key, _)| Some(ItemKey::of_record(key)?.0));
-        for key in Vec::from_iter(BTreeSet::from_iter(tables).into_iter().map(Definition::key)) {
-            self.add_current(key)?;
         }
         Ok(())
     }

@@ -1,10 +1,11 @@
 //! Applies the pages of a parent to a child. Records keep their timestamps and change numbers, so the copies of all regions are equal.
 
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save, with_checksum};
+use crate::state::migrate::Rule;
 use crate::state::partition::PartitionData;
 use crate::state::tables::Tables;
 use crate::state::{data_model, names};
-use crate::{Feature, PartitionId, Read, Record};
+use crate::{PartitionId, Read, Record};
 
 use super::{Page, Progress, Scan};
 
@@ -44,7 +45,7 @@ pub(in crate::state) fn import(
     let mut progress = progress(data.id(), store)?;
 
     // Such a page may lack the changes to the last rows that this child has.
-    let ends_early = Feature::SparsePages.is_in(data.state().cluster_version)
+    let ends_early = Rule::SparsePages.is_in(data.state().cluster_version)
         && page.to.scan < progress.position.scan;
     if ends_early || !progress.accepts(page) {
         return Ok(());

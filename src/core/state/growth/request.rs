@@ -65,7 +65,7 @@ pub enum Scan {
     Responses(Vec<u8>),
     /// After everything.
     Done,
-    /// Before all records, and after the definition of the table with this prefix. Since cluster version 9.
+    /// Before all records, and after the definition of the table with this prefix.
     Definitions(Vec<u8>),
 }
 
@@ -137,7 +137,7 @@ pub struct Response {
     pub until: Wall,
     /// The [place](crate::KeyspaceKind::place) of the written key. Unknown below cluster version 8.
     pub place: Option<u16>,
-    /// The stored value, without its checksum. Since cluster version 9, it is empty if the parent has deleted it.
+    /// The stored value, without its checksum. It is empty if the parent has deleted it.
     pub value: Bytes,
 }
 
@@ -150,7 +150,7 @@ pub struct Inheritance {
     pub cache: CacheState,
     /// Becomes [`Progress::ancestors`].
     pub ancestors: Vec<Origin>,
-    /// The shards of its streams. Since cluster version 9.
+    /// The shards of its streams.
     #[serde(skip)]
     pub shards: Vec<Shard>,
 }

@@ -1,4 +1,4 @@
-//! Head rows: a replica stores the records of a small key in one row, so that one lookup finds them all. Since cluster version 8.
+//! Head rows: a replica stores the records of a small key in one row, so that one lookup finds them all.
 //!
 //! What does not fit into its key's head is *spilled*: each such record has a row under its own name, and the head counts them. Earlier
 //! releases, snapshots below cluster version 11 and HTTP keyspaces have only *plain* rows, one for each record. Redis partitions convert these in the

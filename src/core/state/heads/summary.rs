@@ -1,4 +1,4 @@
-//! Summaries: what an overwrite needs to know of a large value, stored apart from its bytes. Since cluster version 10.
+//! Summaries: what an overwrite needs to know of a large value, stored apart from its bytes.
 //!
 //! Like heads, summaries are local to a replica, and change no result. Only an overwrite stores one. Every other change of the value
 //! or of its key's head deletes it.

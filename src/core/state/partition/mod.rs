@@ -8,7 +8,8 @@ use sterna_consensus::Position;
 
 use crate::model::digest::{DIGEST_LEAVES, Tree};
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
-use crate::{Feature, PartitionId, Read, Wall};
+use crate::state::migrate::Rule;
+use crate::{PartitionId, Read, Wall};
 
 use super::garbage::Garbage;
 use super::growth::Journal;
@@ -115,7 +116,7 @@ impl PartitionData {
     }
 
     pub(super) fn has_cache_state(&self) -> bool {
-        LiveSize::is_kept(self.partition) && Feature::Floors.is_in(self.state.cluster_version)
+        LiveSize::is_kept(self.partition) && Rule::Floors.is_in(self.state.cluster_version)
     }
 
     pub(super) fn cache_mut(&mut self) -> &mut CacheState {

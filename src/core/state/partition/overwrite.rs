@@ -6,8 +6,9 @@ use crate::model::digest::DIGEST_LEAVES;
 use crate::model::element::stored_key;
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value, save};
 use crate::state::heads::{LARGE_VALUE_BYTES, RecordWriter, Summary};
+use crate::state::migrate::Rule;
 use crate::state::{LiveSize, Write, WriteOp, hash, names};
-use crate::{Element, Feature, Read as _, Record, RecordKey, Token, Version};
+use crate::{Element, Read as _, Record, RecordKey, Token, Version};
 
 use super::PartitionData;
 
@@ -48,8 +49,7 @@ pub(in crate::state) fn large_value_of(
 impl PartitionData {
     /// Keeps summaries from now on, if the cluster version allows it.
     pub(in crate::state) fn begin_summaries(&mut self, rows: &mut impl Store) {
-        // An earlier release would not delete outdated summaries.
-        let is_possible = Feature::Summaries.is_in(self.state.cluster_version);
+        let is_possible = Rule::Summaries.is_in(self.state.cluster_version);
 
         if is_possible && !self.has_summaries {
             self.has_summaries = true;

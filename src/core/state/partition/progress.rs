@@ -116,7 +116,7 @@ impl PartitionData {
     }
 
     /// A client's write has changed something. The next one follows its timestamp, even if it has raised a floor beyond that.
-    /// Replicas of earlier releases do the same, so this must not become [`Self::close_timestamp`].
+    /// Replicas that have applied the entry with an earlier release did the same, so this must not become [`Self::close_timestamp`].
     pub(in crate::state) fn end_write(&mut self, timestamp: Timestamp) {
         self.state.closed_timestamp = timestamp;
     }

@@ -1,5 +1,4 @@
-//! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up. Since cluster
-//! version 8.
+//! What a partition of a cache remembers beside its records, and how it is emptied after other regions have given it up.
 
 use std::collections::BTreeMap;
 

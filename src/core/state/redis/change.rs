@@ -12,14 +12,14 @@ use crate::{Addition, Element, RecordKey, Timestamp};
 
 use super::RedisKeys;
 
-/// What command batches change about a key: first its deletion, then the removals, then the rest. Since cluster version 4.
+/// What command batches change about a key: first its deletion, then the removals, then the rest.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyChange {
     /// Whether to delete everything that the key has.
     pub delete: Option<Deletion>,
     /// Values, members, fields, scores and items to remove, and counters to reset.
     pub remove: Vec<Element>,
-    /// Values, members, fields, scores and items to set. Since cluster version 7, also counters with an [`Addition`].
+    /// Values, members, fields, scores and items to set, and counters with an [`Addition`].
     pub put: Vec<(Element, Bytes)>,
     /// Additions to counters.
     pub add: Vec<(Element, i64)>,
@@ -58,6 +58,19 @@ impl KeyChange {
 }
 
 impl RedisKeys<'_> {
+    /// Applies [`WriteOp::Change`](crate::WriteOp::Change), without regard to marks and deadlines.
+    pub(in crate::state) fn apply_change(
+        &mut self,
+        wanted: &KeyChange,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        if let Some(deletion) = wanted.delete {
+            self.delete_key(deletion, change, store)?;
+        }
+        self.change_elements(wanted, |_| WriteKind::Plain, change, store)
+    }
+
     /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`].
     pub(super) fn change_elements(
         &mut self,
@@ -107,7 +120,7 @@ impl RedisKeys<'_> {
     }
 
     /// The first elements of a key that have records, at most `limit`.
-    pub(super) fn first_elements(
+    pub(in crate::state) fn first_elements(
         &self,
         key: &[u8],
         limit: usize,
@@ -119,7 +132,7 @@ impl RedisKeys<'_> {
         Ok(keys.map(|key| key.element).collect())
     }
 
-    pub(super) fn remove_element(
+    pub(in crate::state) fn remove_element(
         &mut self,
         element: Element,
         change: &mut Change<'_>,
@@ -143,7 +156,7 @@ impl RedisKeys<'_> {
     }
 
     /// Sets or deletes a last-writer-wins element.
-    pub(super) fn write_latest(
+    pub(in crate::state) fn write_latest(
         &mut self,
         element: Element,
         value: Option<&Bytes>,

@@ -1,4 +1,4 @@
-//! Resets the sums that the clear of a large Redis key hides; see [`TrimRange::Sums`](crate::TrimRange::Sums). Since cluster version 9.
+//! Resets the sums that the clear of a large Redis key hides; see [`TrimRange::Sums`](crate::TrimRange::Sums).
 //!
 //! Such a sum cannot just be deleted. Its origin may have added to it meanwhile, and then the old total must be subtracted. So each
 //! region resets its copy, by an ordinary replicated change: in a sweep, or earlier if an addition is about to overwrite that total.

@@ -1,4 +1,4 @@
-//! The expiry of a Redis key: concurrent changes of its deadline, and which of them count. Since cluster version 9.
+//! The expiry of a Redis key: concurrent changes of its deadline, and which of them count.
 //!
 //! The changes are siblings, so a writer replaces only those that it has seen. A deadline that has passed stays among them, and goes on
 //! hiding the old key when a new one is made. If another region has replaced it in time, the merge removes it, and it hides nothing.

@@ -1,12 +1,13 @@
-//! Which records of a Redis key go to another region together. Since cluster version 8.
+//! Which records of a Redis key go to another region together.
 
 use std::collections::BTreeSet;
 
 use crate::model::element::KeyType;
 use crate::model::record::Record;
 use crate::model::store::StoreError;
+use crate::state::migrate::Rule;
 use crate::state::read::read_record;
-use crate::{Element, Feature, PartitionId, Read, RecordKey};
+use crate::{Element, PartitionId, Read, RecordKey};
 
 use super::fields::send::field_companions;
 use super::plain::PlainKey;
@@ -15,17 +16,14 @@ use super::plain::PlainKey;
 #[derive(Debug)]
 pub(in crate::state) struct KeyDependencies {
     partition: PartitionId,
-    /// Whether every expiry is a dependency. At cluster version 8, only its removal by the sweep is.
-    sends_expiries: bool,
     /// The dependencies that need not be added again.
     sent: BTreeSet<RecordKey>,
 }
 
 impl KeyDependencies {
-    pub(in crate::state) fn new(partition: PartitionId, cluster_version: u16) -> Self {
+    pub(in crate::state) fn new(partition: PartitionId) -> Self {
         Self {
             partition,
-            sends_expiries: Feature::CausalExpiry.is_in(cluster_version),
             sent: BTreeSet::new(),
         }
     }
@@ -33,15 +31,13 @@ impl KeyDependencies {
     /// Whether this element concerns its whole key, and is repeated with the others.
     pub(in crate::state) fn may_include(element: &Element, cluster_version: u16) -> bool {
         matches!(element, Element::Floor | Element::Birth(_))
-            || *element == Element::Expiry && Feature::CausalExpiry.is_in(cluster_version)
+            || *element == Element::Expiry && Rule::CausalExpiry.is_in(cluster_version)
     }
 
     /// Says that these records will be read, so that their expiries need not be added as dependencies.
     pub(in crate::state) fn announce(&mut self, keys: &[RecordKey]) {
-        if self.sends_expiries {
-            let expiries = keys.iter().filter(|it| it.element == Element::Expiry);
-            self.sent.extend(expiries.cloned());
-        }
+        let expiries = keys.iter().filter(|it| it.element == Element::Expiry);
+        self.sent.extend(expiries.cloned());
     }
 
     pub(in crate::state) fn came_with_field(&self, key: &RecordKey) -> bool {
@@ -57,8 +53,7 @@ impl KeyDependencies {
         let record = plain.expiry?;
         let expiry = RecordKey::new(key.key.clone(), Element::Expiry);
 
-        let is_needed = self.sent.insert(expiry.clone()) && self.sends_expiries;
-        is_needed.then_some((expiry, record))
+        self.sent.insert(expiry.clone()).then_some((expiry, record))
     }
 
     pub(in crate::state) fn of(
@@ -83,7 +78,6 @@ impl KeyDependencies {
         if KeyType::of(&key.element).is_some()
             && self.sent.insert(expiry.clone())
             && let Some(record) = read_record(self.partition.records(), &expiry, store)?
-            && (self.sends_expiries || matches!(record, Record::Expired(_)))
         {
             needed.push((expiry, record));
         }

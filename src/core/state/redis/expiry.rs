@@ -1,4 +1,4 @@
-//! Writes and sweeps the [siblings](super::deadlines) in the expiry of a Redis key. Since cluster version 9.
+//! Writes and sweeps the [siblings](super::deadlines) in the expiry of a Redis key.
 
 use crate::model::record::{Record, Version};
 use crate::model::store::{Store, StoreError};

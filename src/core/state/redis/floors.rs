@@ -1,4 +1,4 @@
-//! The floors of Redis keys: how writes and merges raise them, and how the sweep removes what they hide. Since cluster version 8.
+//! The floors of Redis keys: how writes and merges raise them, and how the sweep removes what they hide.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +9,8 @@ use crate::model::record::{Record, Version};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
 use crate::state::growth::progress;
-use crate::{Dot, Element, Feature, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
+use crate::state::migrate::Rule;
+use crate::{Dot, Element, KeyspaceKind, Origin, Read, RecordKey, Timestamp};
 
 use super::RedisKeys;
 use super::view::{Gaps, KeyTime, KeyView};
@@ -19,7 +20,7 @@ use super::view::{Gaps, KeyTime, KeyView};
 pub(in crate::state) struct Floor {
     /// It hides all lower marks, except those of blind additions.
     pub(in crate::state) timestamp: Timestamp,
-    /// It hides the blind additions that were made before this. Since cluster version 9.
+    /// It hides the blind additions that were made before this.
     pub(in crate::state) flushed: Timestamp,
 }
 
@@ -60,7 +61,7 @@ impl RedisKeys<'_> {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if !Feature::CausalExpiry.is_in(self.data.state().cluster_version) {
+        if !Rule::CausalExpiry.is_in(self.data.state().cluster_version) {
             wanted.flushed = Timestamp::ZERO;
         }
         if wanted == Floor::default() {
@@ -96,7 +97,7 @@ impl RedisKeys<'_> {
         theirs: &Record,
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
-        if !Feature::Floors.is_in(self.data.state().cluster_version) {
+        if !Rule::Floors.is_in(self.data.state().cluster_version) {
             return Ok(false);
         }
 
@@ -147,7 +148,7 @@ impl RedisKeys<'_> {
     /// Makes a new key of blind additions or an edit that have outlived a floor. Without the floor, later writes would inherit a birth that a
     /// flush has ended. Returns whether there were any.
     fn adopt_survivors(&mut self, key: &Bytes, store: &mut impl Store) -> Result<bool, StoreError> {
-        if !Feature::CausalExpiry.is_in(self.data.state().cluster_version)
+        if !Rule::CausalExpiry.is_in(self.data.state().cluster_version)
             || !self.data.state().cache.was_cache()
         {
             return Ok(false);
@@ -209,7 +210,7 @@ impl RedisKeys<'_> {
         store: &mut impl Store,
     ) -> Result<bool, StoreError> {
         if self.partition.kind() != KeyspaceKind::Redis
-            || !Feature::Floors.is_in(self.data.state().cluster_version)
+            || !Rule::Floors.is_in(self.data.state().cluster_version)
         {
             return Ok(true);
         }
@@ -279,7 +280,7 @@ impl RedisKeys<'_> {
             current.is_some_and(|it| *it > dot.origin.incarnation)
         };
 
-        Feature::Purges.is_in(state.cluster_version)
+        Rule::Purges.is_in(state.cluster_version)
             && dots.iter().all(has_ended)
             && state
                 .origin

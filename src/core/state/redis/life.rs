@@ -6,7 +6,8 @@ use crate::model::element::KeyType;
 use crate::model::record::{Record, WriteKind};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
-use crate::{Element, Feature, Timestamp};
+use crate::state::migrate::Rule;
+use crate::{Element, Timestamp};
 
 use super::RedisKeys;
 use super::floors::Floor;
@@ -97,7 +98,7 @@ impl RedisKeys<'_> {
     }
 
     /// Settles the timestamp of an update, and reads as much of the floor and the expiry as it needs.
-    pub(super) fn open_update(
+    pub(in crate::state) fn open_update(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -121,7 +122,7 @@ impl RedisKeys<'_> {
     }
 
     /// Chooses the mark of the written elements. Without a `birth` the key is new, which a cache records.
-    pub(super) fn mark_change(
+    pub(in crate::state) fn mark_change(
         &mut self,
         update: &KeyUpdate,
         life: Life,
@@ -160,7 +161,7 @@ impl RedisKeys<'_> {
     }
 
     /// Raises the floor to at least `floor`, and removes what the update does not keep. Returns the view afterwards.
-    pub(super) fn end_key(
+    pub(in crate::state) fn end_key(
         &mut self,
         view: KeyView,
         mut floor: Timestamp,
@@ -191,7 +192,7 @@ impl RedisKeys<'_> {
             // Without blind additions, the floor hides the rest of an early collection.
             Keep::Nothing
                 if life.end != End::None
-                    && !Feature::CausalExpiry.is_in(self.data.state().cluster_version) =>
+                    && !Rule::CausalExpiry.is_in(self.data.state().cluster_version) =>
             {
                 self.keep_only(&view, &|_| false, change, store)?;
             }

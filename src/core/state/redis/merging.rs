@@ -5,16 +5,17 @@ use bytes::Bytes;
 use crate::model::element::stored_key;
 use crate::model::record::{Record, Siblings, Version, merge};
 use crate::model::store::{Span, Store, StoreError, continue_if};
+use crate::state::migrate::Rule;
 use crate::state::record_merge::{Arrival, Merged, RecordMerge, for_each_writer};
 use crate::state::{State, scan_records};
-use crate::{Coverage, Dot, Element, Feature, Read, RecordKey, Wall};
+use crate::{Coverage, Dot, Element, Read, RecordKey, Wall};
 
 use super::cleared_sums::clear_of_sums;
 use super::deadlines::{due_at, siblings_of};
 use super::fields::is_invisible_removal;
 use super::floors::Floor;
 use super::view::{KeyTime, KeyView};
-use super::{RedisKeys, legacy};
+use super::{RedisKeys, old_expiry};
 
 /// The most records of a key that a merge reads to compare two views. A larger key counts as changed.
 const RECORDS_MAX: usize = 1_000;
@@ -37,7 +38,7 @@ pub(in crate::state) fn merge_copies(
         | (Element::Expiry, Some(old), Some(Record::Siblings(new)))
             if !matches!(old, Record::Siblings(_)) =>
         {
-            Some(legacy::later_expiry(old, new))
+            Some(old_expiry::later_expiry(old, new))
         }
         (Element::Floor, ours, theirs) => {
             let flushed = Floor::of(ours.as_ref())
@@ -53,7 +54,7 @@ pub(in crate::state) fn merge_copies(
     };
 
     if let (Element::Expiry, Some(Record::Latest(expiry))) = (element, &mut merged) {
-        legacy::undo_early_sweep(state, expiry);
+        old_expiry::undo_early_sweep(state, expiry);
     }
     merged
 }
@@ -150,7 +151,7 @@ impl RedisKeys<'_> {
 
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {
-            _ if !Feature::Floors.is_in(self.data.state().cluster_version) => true,
+            _ if !Rule::Floors.is_in(self.data.state().cluster_version) => true,
             _ if !merged.has_changed
                 && (merging.arrival != Arrival::Log
                     || self.is_echo(&key.element, theirs.as_ref())) =>

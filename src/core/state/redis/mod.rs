@@ -9,9 +9,9 @@ pub(super) mod dependencies;
 mod expiry;
 pub(super) mod fields;
 pub(super) mod floors;
-pub(super) mod legacy;
 pub(super) mod life;
 pub(super) mod merging;
+pub(super) mod old_expiry;
 pub(super) mod plain;
 #[cfg(test)]
 mod tests;
@@ -30,8 +30,8 @@ use super::partition::PartitionData;
 
 /// Writes, merges and sweeps Redis keys.
 pub(super) struct RedisKeys<'a> {
-    partition: PartitionId,
-    data: &'a mut PartitionData,
+    pub(super) partition: PartitionId,
+    pub(super) data: &'a mut PartitionData,
 }
 
 impl<'a> RedisKeys<'a> {
@@ -40,7 +40,7 @@ impl<'a> RedisKeys<'a> {
         Self { partition, data }
     }
 
-    fn elements(&mut self) -> Elements<'_> {
+    pub(super) fn elements(&mut self) -> Elements<'_> {
         Elements::new(self.data)
     }
 

@@ -1,4 +1,4 @@
-//! The stored and sent forms of cluster version 9. The rules are tested with the evaluator, and in the region simulator.
+//! The stored and sent forms of Redis keys. The rules are tested with the evaluator, and in the region simulator.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -10,11 +10,12 @@ use crate::model::element::KeyType;
 use crate::model::record::{Expired, Record, Version};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
+use crate::state::migrate::Rule;
 use crate::state::read::read_record;
 use crate::state::scan_records;
 use crate::{
-    Collection, Dot, Element, Feature, Observed, Origin, RecordKey, Timestamp, Trim, TrimRange,
-    Wall, Write, WriteOp,
+    Collection, Dot, Element, Observed, Origin, RecordKey, Timestamp, Trim, TrimRange, Wall, Write,
+    WriteOp,
 };
 
 use super::RedisKeys;
@@ -22,7 +23,7 @@ use super::change::KeyChange;
 use super::deadlines::ExpireIf;
 use super::view::{Clears, KeyTime, KeyView, SMALL_KEY_RECORDS, latest};
 
-/// What command batches change about a key: first what they do not keep, then its time to live, then its elements. Since cluster version 7.
+/// What command batches change about a key: first what they do not keep, then its time to live, then its elements.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyUpdate {
     /// When the commands read the key. What was visible then is not hidden, however late this is applied.
@@ -33,10 +34,10 @@ pub struct KeyUpdate {
     pub ttl: Ttl,
     /// The changed elements, without a deletion.
     pub elements: KeyChange,
-    /// The ranges of elements that are removed before all else. Since cluster version 8, whose write carries them beside the update.
+    /// The ranges of elements that are removed before all else. The write carries them beside the update.
     #[serde(skip)]
     pub trimmed: Vec<TrimRange>,
-    /// What the commands meant. Since cluster version 9.
+    /// What the commands meant.
     #[serde(skip)]
     pub intent: Intent,
 }
@@ -132,19 +133,17 @@ pub enum End {
     Evicted(Timestamp),
 }
 
-impl KeyUpdate {
-    /// Converts the update into a write for this cluster version.
-    pub fn into_write(self, key: Bytes, life: Life, cluster_version: u16) -> Write {
-        if !Feature::CausalExpiry.is_in(cluster_version) {
-            return self.into_legacy_write(key, life, cluster_version);
-        }
-
-        Write {
-            after: Timestamp::at(self.time.now),
-            ..Write::new(key, WriteOp::CausalUpdate(Box::new(self), life))
+impl Write {
+    /// The write that applies an update to a Redis key.
+    pub fn update(key: Bytes, update: KeyUpdate, life: Life) -> Self {
+        Self {
+            after: Timestamp::at(update.time.now),
+            ..Self::new(key, WriteOp::CausalUpdate(Box::new(update), life))
         }
     }
+}
 
+impl KeyUpdate {
     /// The type of the elements that it writes.
     pub(in crate::state) fn key_type(&self) -> Option<KeyType> {
         let put = self.elements.put.iter().map(|(element, _)| element);
@@ -168,7 +167,7 @@ impl KeyUpdate {
 
 impl RedisKeys<'_> {
     /// Removes all elements except the unexpired ones of the types that `is_kept` accepts.
-    pub(super) fn keep_only(
+    pub(in crate::state) fn keep_only(
         &mut self,
         view: &KeyView,
         is_kept: &dyn Fn(KeyType) -> bool,
@@ -256,7 +255,7 @@ impl RedisKeys<'_> {
         })?;
 
         let hides_sums = hidden_sums > self.data.resets_max()
-            && Feature::ClearedSums.is_in(self.data.state().cluster_version);
+            && Rule::ClearedSums.is_in(self.data.state().cluster_version);
         if hidden <= SMALL_KEY_RECORDS && !hides_sums {
             return Ok(());
         }
@@ -307,7 +306,7 @@ impl RedisKeys<'_> {
     }
 
     /// Removes the value, the expiry or a birth, but nothing that another region has written later.
-    pub(super) fn remove_expired(
+    pub(in crate::state) fn remove_expired(
         &mut self,
         element: Element,
         change: &mut Change<'_>,

@@ -10,9 +10,10 @@ use crate::model::element::{KeyType, LIFE, stored_key};
 use crate::model::record::{Record, Siblings, Version, WriteKind};
 use crate::model::score_condition::winner;
 use crate::model::store::{ColumnFamily, Order, Span, StoreError, Visit, continue_if, load};
+use crate::state::migrate::Rule;
 use crate::{
-    Added, Collection, Dot, Duration, Element, Feature, KeyspaceId, PartitionId, Read, RecordKey,
-    Timestamp, Wall,
+    Added, Collection, Dot, Duration, Element, KeyspaceId, PartitionId, Read, RecordKey, Timestamp,
+    Wall,
 };
 
 use super::deadlines::{DeadlineChange, Lifetimes, limit};
@@ -88,7 +89,7 @@ impl Gaps {
         let after: Vec<Dot> = gaps.filter(|_| partition.own_place().is_some()).collect();
         Self {
             reach_below_floors: !after.is_empty()
-                && Feature::CausalExpiry.is_in(state.cluster_version),
+                && Rule::CausalExpiry.is_in(state.cluster_version),
             after,
         }
     }

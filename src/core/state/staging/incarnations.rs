@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::RegionId;
 use crate::model::store::Store;
+use crate::state::migrate::Rule;
 use crate::state::partition::PartitionData;
-use crate::{Feature, RegionId};
 
 use super::queues::Phase;
 
@@ -16,7 +17,7 @@ pub(in crate::state) fn learn_incarnations(
 ) {
     // An overflow may be between two parts of an entry, whose records would then be in no log.
     let staging = &data.state().staging;
-    let has_parts = Feature::BatchParts.is_in(data.state().cluster_version);
+    let has_parts = Rule::BatchParts.is_in(data.state().cluster_version);
     let must_wait = staging.is_within_frontier() || has_parts && staging.is_merging();
     if !must_wait {
         return merge_incarnations(data, incarnations, store);

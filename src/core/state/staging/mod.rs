@@ -1,4 +1,4 @@
-//! Keeps batches of other regions out of sight until they add up to a state that has existed. Since cluster version 9.
+//! Keeps batches of other regions out of sight until they add up to a state that has existed.
 //!
 //! A batch has the current versions of its records, which may come from later changes, or from those of another origin. It *needs* these
 //! changes. If the region lacks any, the batch is *staged* in a [`Queue`]. A *frontier* through the queues is *closed* if it includes all that

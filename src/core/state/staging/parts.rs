@@ -1,4 +1,4 @@
-//! Stages the [parts](Part) of a large entry of a change log. Since cluster version 10.
+//! Stages the [parts](Part) of a large entry of a change log.
 //!
 //! The parts wait beside the queue of their origin. With the last one, they join it as one batch that needs what any of them needs.
 //! They are merged one by one, and only then does the version vector include their changes.

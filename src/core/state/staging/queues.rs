@@ -136,8 +136,8 @@ impl Staging {
         self.may_reveal = !self.queues.is_empty();
     }
 
-    /// During an upgrade, staged batches may wait for changes that come by the old protocol.
-    pub(in crate::state) fn on_legacy_merge(
+    /// Has a step look at the staged batches, because changes for which they may wait were merged without staging.
+    pub(in crate::state) fn on_unstaged_merge(
         &mut self,
         partition: PartitionId,
         store: &mut impl Store,

@@ -29,7 +29,7 @@ pub enum Inbound {
     EndScan,
     /// Work on the staged batches. It is ignored unless the number of earlier steps is this one, so the leader has seen their results.
     Step(u64, Step),
-    /// Like [`Inbound::Changes`], with a part of one entry. Since cluster version 10.
+    /// Like [`Inbound::Changes`], with a part of one entry.
     Part(
         #[serde(with = "crate::state::with_clears")] ReplicationBatch,
         Vec<(RecordKey, Record)>,
@@ -69,9 +69,9 @@ pub struct StagingLimits {
 pub struct StagingMode {
     /// Whether a batch that is not whole is staged. Otherwise it is merged, unless it follows staged ones.
     pub may_stage: bool,
-    /// Whether this is a new region that serves no clients yet. Since cluster version 10.
+    /// Whether this is a new region that serves no clients yet.
     pub is_filling: bool,
-    /// Whether a batch needs all that its sender had of other origins. Since cluster version 10.
+    /// Whether a batch needs all that its sender had of other origins.
     pub is_causal: bool,
 }
 

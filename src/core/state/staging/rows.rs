@@ -45,7 +45,7 @@ pub(super) enum Body {
     Adoption(Coverage),
     /// The end of a needless scan, or in a log the changes that a scan brings.
     Marker,
-    /// An entry of a log whose records are in the rows of its parts. Since cluster version 10.
+    /// An entry of a log whose records are in the rows of its parts.
     Divided(DividedEntry),
 }
 

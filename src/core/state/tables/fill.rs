@@ -7,8 +7,9 @@ use crate::model::tables::{
     Definition, FillId, FillRecord, IndexKey, Schema, TableRef, TableVersion, table_prefix,
 };
 use crate::state::growth::Progress;
+use crate::state::migrate::Rule;
 use crate::state::{State, load_record, names};
-use crate::{Feature, KeyspaceKind, Order, PartitionId, Read, Record, RecordKey};
+use crate::{KeyspaceKind, Order, PartitionId, Read, Record, RecordKey};
 
 use super::Tables;
 use super::read::{definition, scan_index};
@@ -20,7 +21,7 @@ impl Tables<'_> {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         if self.partition.kind() != KeyspaceKind::Tables
-            || !Feature::TableFills.is_in(self.data.state().cluster_version)
+            || !Rule::TableFills.is_in(self.data.state().cluster_version)
         {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Tables in the state machine. Since cluster version 8.
+//! Tables in the state machine.
 //!
 //! Each live item has *derived rows*: one in each index that it belongs to, and one for its deadline. They change together with its
 //! record, so an index is never behind its partition. They are not in the digest, because regions build them at different times.

@@ -224,7 +224,7 @@ fn rows(
     Ok(answer)
 }
 
-/// Answers the range query of cluster version 8.
+/// Answers [`TableRead::Range`].
 fn page(
     partition: PartitionId,
     query: &RangeQuery,

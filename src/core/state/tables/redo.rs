@@ -3,7 +3,7 @@
 use crate::model::store::{ColumnFamily, Store, StoreError, save};
 use crate::model::tables::{Effect, LocalKey, RedoEntry, RedoPosition, RedoQuery, RedoTail};
 use crate::state::{State, names};
-use crate::{Dot, Feature, KeyspaceKind, PartitionId, Read, Timestamp, Wall};
+use crate::{Dot, KeyspaceKind, PartitionId, Read, Timestamp, Wall};
 
 use super::bounded_log::{BoundedLog, Entry};
 use super::{Tables, local, open_transactions};
@@ -64,10 +64,7 @@ pub(super) fn tail(
         number: log.extent.end.number,
     };
     let from = query.map_or(end, |query| query.from);
-    if !Feature::RedoLog.is_in(state.cluster_version)
-        || from.origin != end.origin
-        || from.number > end.number
-    {
+    if from.origin != end.origin || from.number > end.number {
         return Ok(None);
     }
 

@@ -16,10 +16,12 @@ use crate::model::tables::{
     TableOutcome, TableRead, TableRef, TableTask, TableVersion, TransactionId,
 };
 use crate::state::growth::{CopyPosition, GrowthData, GrowthRequest, Page, PageQuery};
+use crate::state::tests::receive;
 use crate::state::{Outgoing, audit, growth, names, read_record};
 use crate::{
-    ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId, Read as _, RecordKey,
-    RegionId, Rules, Span, StateMachine, Store as _, Timestamp, Wall, Write, WriteOp,
+    CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, Memory, Order, Origin, PartitionId,
+    Read as _, RecordKey, RegionId, Rules, Span, StateMachine, Store as _, Timestamp, Wall, Write,
+    WriteOp,
 };
 
 use super::{KeptItems, RESPONSE_MICROS, kept_items};
@@ -39,6 +41,10 @@ struct Replica {
 
 impl Replica {
     fn new(region: u32) -> Self {
+        Self::at_version(region, CLUSTER_VERSION)
+    }
+
+    fn at_version(region: u32, cluster_version: u16) -> Self {
         let store = Memory::default();
         let mut replica = Self {
             machine: StateMachine::open(PARTITION, 1, &store).unwrap(),
@@ -50,7 +56,7 @@ impl Replica {
             incarnation: 1,
         };
         replica.apply(&Command::StartIncarnation { origin });
-        replica.apply(&Command::Raise { cluster_version: 8 });
+        replica.apply(&Command::Raise { cluster_version });
         replica
     }
 
@@ -157,9 +163,9 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Each log entry, and then the records and the rows with these tags that it deletes and writes.
+/// Each log entry, and then the records and the rows with these tags that it deletes and writes. The log begins at version 8.
 fn transcript(log: impl IntoIterator<Item = Command>, tags: &[u8]) -> String {
-    let mut replica = Replica::new(1);
+    let mut replica = Replica::at_version(1, 8);
     let mut text = String::new();
     let mut before = BTreeMap::<Vec<u8>, _>::new();
     for command in log {
@@ -273,7 +279,6 @@ fn fills_and_the_redo_log_have_their_recorded_bytes() {
 #[test]
 fn the_redo_log_keeps_its_last_128_mib() {
     let mut replica = Replica::new(1);
-    replica.apply(&Command::Raise { cluster_version: 9 });
     let item = Bytes::from(vec![0; (4 << 20) - 1_000]);
     let transaction = write(vec![Effect::Item(key(0), Some(item)), Effect::Redo(None)]);
 
@@ -314,9 +319,7 @@ fn the_redo_log_has_overwritten_items_and_admits_when_they_are_swept() {
     };
     let mut replica = Replica::new(1);
     replica.apply(&define(1));
-    assert_eq!(tail(&replica, None), None);
 
-    replica.apply(&Command::Raise { cluster_version: 9 });
     let query = RedoQuery {
         from: tail(&replica, None).unwrap().end,
         known: replica.machine.state().coverage.applied.clone(),
@@ -361,7 +364,6 @@ fn readers_try_again_until_a_restored_table_has_its_index() {
 
     // A region that was away gets the items first.
     let mut replica = Replica::new(1);
-    replica.apply(&Command::Raise { cluster_version: 9 });
     for number in 0..5 {
         let key = ItemKey {
             partition: "Sp".into(),
@@ -463,12 +465,8 @@ impl Replica {
 }
 
 /// A parent with 100 items whose journal has just begun, and an empty child.
-fn parent_and_child(cluster_version: u16) -> [Replica; 2] {
-    let [mut parent, child] = [(); 2].map(|()| {
-        let mut replica = Replica::new(1);
-        replica.apply(&Command::Raise { cluster_version });
-        replica
-    });
+fn parent_and_child() -> [Replica; 2] {
+    let [mut parent, child] = [1, 1].map(Replica::new);
 
     parent.apply(&define(2));
     parent.apply(&put_items(100));
@@ -481,23 +479,21 @@ fn parent_and_child(cluster_version: u16) -> [Replica; 2] {
 
 #[test]
 fn a_page_has_no_changes_that_the_scan_will_bring() {
-    for (cluster_version, wanted) in [(9, 1), (10, 0)] {
-        let [mut parent, child] = parent_and_child(cluster_version);
-        parent.apply(&write(vec![
-            Effect::Item(key(99), Some(ITEM.into())),
-            Effect::Remember(1, 5, "response".into()),
-        ]));
+    let [mut parent, child] = parent_and_child();
+    parent.apply(&write(vec![
+        Effect::Item(key(99), Some(ITEM.into())),
+        Effect::Remember(1, 5, "response".into()),
+    ]));
 
-        let page = parent.page_from(child.copy_position(), 2_000);
-        let copies = page.records.iter().filter(|it| it.0 == key(99));
-        assert_eq!((copies.count(), page.responses.len()), (wanted, wanted));
-        assert_eq!(page.to.journal, Some(page.as_of));
-    }
+    let page = parent.page_from(child.copy_position(), 2_000);
+    let copies = page.records.iter().filter(|it| it.0 == key(99));
+    assert_eq!((copies.count(), page.responses.len()), (0, 0));
+    assert_eq!(page.to.journal, Some(page.as_of));
 }
 
 #[test]
 fn a_child_that_is_ahead_of_another_misses_no_change() {
-    let [mut parent, mut child] = parent_and_child(10);
+    let [mut parent, mut child] = parent_and_child();
     let behind = child.copy_position();
     child.apply(&Command::Import(parent.page_from(behind.clone(), 8_000)));
 
@@ -582,7 +578,6 @@ fn a_child_catches_up_although_each_page_leaves_overwritten_rows_behind() {
 #[test]
 fn a_grown_partition_forgets_its_ancestors_when_it_is_recovered() {
     let mut replica = Replica::new(1);
-    replica.apply(&Command::Raise { cluster_version: 9 });
     let origin = |incarnation| Origin {
         region: RegionId(1),
         incarnation,
@@ -640,7 +635,6 @@ fn streams_and_large_responses_have_their_recorded_bytes() {
 #[test]
 fn a_purge_waits_for_a_response_with_an_item_but_not_for_a_stream() {
     let mut replica = Replica::new(1);
-    replica.apply(&Command::Raise { cluster_version: 9 });
     replica.apply(&define_stream());
     replica.apply(&put_items(1));
     let kept = |replica: &Replica| kept_items(PARTITION, Wall(2 * NOW), &replica.store).unwrap();
@@ -656,7 +650,7 @@ fn a_purge_waits_for_a_response_with_an_item_but_not_for_a_stream() {
 impl Replica {
     /// Merges some items, with all that is sent with them.
     fn receive_items(&mut self, other: &Self, count: u8) {
-        let mut outgoing = Outgoing::new(PARTITION, 9);
+        let mut outgoing = Outgoing::of(PARTITION);
         for number in 0..count {
             outgoing.read(key(number), &other.store).unwrap();
         }
@@ -723,7 +717,6 @@ fn each_item_of_a_transaction_that_loses_is_kept() {
 #[test]
 fn a_growth_copies_definitions_first_and_not_with_each_page() {
     let [mut parent, mut child] = [1, 1].map(Replica::new);
-    parent.apply(&Command::Raise { cluster_version: 9 });
     for number in 0..10 {
         let mut definition = definition(2);
         definition.table.name = number.to_string();
@@ -771,11 +764,7 @@ fn a_child_loses_the_records_that_its_parent_trims() {
         epoch: 1,
         after: Some(0),
     };
-    for command in [
-        Command::Raise { cluster_version: 9 },
-        define_stream(),
-        journal,
-    ] {
+    for command in [define_stream(), journal] {
         parent.apply(&command);
     }
 
@@ -812,10 +801,7 @@ fn a_definition_that_only_precedes_items_is_not_logged_again() {
             .page(PARTITION, query, &sender.store)
             .unwrap()
             .unwrap();
-        receiver.apply(&Command::Merge {
-            page,
-            rules: Rules::default(),
-        });
+        receiver.apply(&receive(page));
     }
 
     let logged = |it: &Replica| {

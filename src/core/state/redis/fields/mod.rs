@@ -1,4 +1,4 @@
-//! The deadlines of hash fields. Since cluster version 9; `docs/internals/field-expiry.md` has the rules.
+//! The deadlines of hash fields. `docs/internals/field-expiry.md` has the rules.
 //!
 //! A field has up to three records: its values, its sums, and its deadlines. The deadlines are siblings, and each names the writes that
 //! it ends. This file decides what these records mean together.

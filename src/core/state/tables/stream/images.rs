@@ -1,4 +1,4 @@
-//! Finds and removes the images of erased items in streams. Since cluster version 11.
+//! Finds and removes the images of erased items in streams.
 //!
 //! The records stay, with their keys: readers count on their numbers, and must learn which items to delete in their own copies.
 

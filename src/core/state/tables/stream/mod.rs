@@ -10,8 +10,9 @@ use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
 use crate::model::tables::{
     ItemKey, Shard, StreamEvent, StreamId, StreamRecord, StreamSpec, StreamView,
 };
+use crate::state::migrate::Rule;
 use crate::state::names;
-use crate::{Feature, PartitionId, Read, Record, RecordKey, Wall};
+use crate::{PartitionId, Read, Record, RecordKey, Wall};
 
 use super::bounded_log::{BoundedLog, Entry};
 use super::{Tables, live};
@@ -84,7 +85,7 @@ impl Tables<'_> {
             return Ok(());
         };
         keep_from(now, &mut shard);
-        if Feature::StreamTimes.is_in(self.data.state().cluster_version) {
+        if Rule::StreamTimes.is_in(self.data.state().cluster_version) {
             // A change of another region may be older than the record before it.
             keep_from(record.at, &mut shard);
             record.at = Wall(shard.kept_until.0 - KEPT_MICROS);
