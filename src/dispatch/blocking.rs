@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{CommandBatch, Reply, Statement};
-use sterna_core::{Feature, Time, Wall};
+use sterna_core::{Time, Wall};
 use sterna_evaluator::{Blocks, find};
 
 use crate::context::DispatchContext;
@@ -102,9 +102,7 @@ impl BlockingState {
         }
         if let Some(reply) = &context.unblock_reply {
             // The leader may have woken this client for an element, and must now wake another one.
-            if std::mem::take(&mut self.may_be_woken)
-                && Feature::Fences.is_in(context.cluster_version)
-            {
+            if std::mem::take(&mut self.may_be_woken) {
                 return BlockingStep::StopWaiting(since);
             }
             return BlockingStep::Reply(reply.clone());

@@ -164,15 +164,13 @@ impl Call {
                 patience: leaderless_timeout(context.refuse_after.filter(|_| !is_blocking)),
             };
             Operation::Task(partition, Box::new(task))
-        } else if Feature::Tasks.is_in(context.cluster_version) {
+        } else {
             let task = Task::Commands {
                 batch,
                 since,
                 hints,
             };
             Operation::Task(partition, Box::new(task))
-        } else {
-            Operation::Evaluate(Box::new(batch))
         };
         Attempt {
             partition,

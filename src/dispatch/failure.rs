@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use sterna_core::evaluation::{Reply, TaskOutcome};
 use sterna_core::{Outcome, Unavailable};
-use sterna_wire::resp;
 
 /// Why an attempt failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,13 +81,6 @@ impl Failure {
 pub fn replies_of(outcome: Outcome) -> Result<Vec<Reply>, Box<Outcome>> {
     if let Outcome::Evaluated(TaskOutcome::Replies(replies)) = outcome {
         return Ok(replies);
-    }
-    if let Outcome::Evaluated(TaskOutcome::Resp(bytes)) = &outcome {
-        let mut rest = bytes.clone();
-        let replies = std::iter::from_fn(|| resp::decode(&mut rest)).collect();
-        if rest.is_empty() {
-            return Ok(replies);
-        }
     }
     if outcome == Outcome::Evaluated(TaskOutcome::SendAgain) {
         return Ok(Vec::new());

@@ -68,7 +68,6 @@ impl Scripts {
                         before.push(statement("LOAD", text));
                     }
                     Some(_) => {}
-                    // Leaders of earlier releases answer `SHOW` with an error.
                     None => {
                         after.push(statement(sent.map_or("SHOW", |_| "EXISTS"), sha.clone()));
                         injected.lookups.push(sent.cloned());

@@ -52,7 +52,7 @@ pub use scripts::{NO_SCRIPT, ScriptTexts, ScriptUse};
 pub use sizes::Sizes;
 pub use sterna_core::evaluation::Reply;
 pub use taking::needs_logged_reply;
-pub use version::RedisVersion;
+pub use version::REDIS_VERSION;
 
 /// The limit of the scripts of all keyspaces. Beyond it, the keyspace with the most forgets them.
 const ALL_SCRIPTS_BYTES_MAX: usize = 16 << 20;

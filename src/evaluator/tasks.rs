@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sterna_core::evaluation::{
     Awaited, CommandBatch, EvalRound, Evaluated, KeyAnswer, KeyError, KeyRequest, Reply, Statement,
     Task, TaskOutcome,
 };
 use sterna_core::{Duration, Observation, Time};
-use sterna_wire::resp;
 
 use crate::db::Db;
 use crate::error::Error;
@@ -27,7 +26,7 @@ const REPLY_BYTES_FULL: usize = 1 << 20;
 pub(crate) struct Abort {
     /// The index of the task in its round.
     pub(crate) task: usize,
-    /// The index of the statement. `None` if the statements exceed a limit together.
+    /// The index of the statement. `None` if no statement has caused the error.
     pub(crate) statement: Option<usize>,
     pub(crate) error: Error,
 }
@@ -90,10 +89,9 @@ pub(crate) fn evaluate(
             Task::Commands { batch, .. } | Task::LoggedCommands { batch, .. } => {
                 runner.run_prefix(db, batch)?
             }
-            Task::Legacy(batch) => runner.run_all_or_none(db, batch)?,
             Task::Key(request) => runner.request(db, request)?,
             // Routing refuses these in a Redis keyspace.
-            Task::Table(_) => Evaluated::Done(TaskOutcome::SendAgain),
+            Task::Table(_) | Task::Legacy(_) => Evaluated::Done(TaskOutcome::SendAgain),
         };
 
         if matches!(task, Task::LoggedCommands { .. }) {
@@ -148,7 +146,7 @@ impl TaskRunner<'_> {
                 break;
             }
             db.begin_statement();
-            match self.statement(db, index, statement, db.changes())? {
+            match self.statement(db, index, statement)? {
                 Ok(reply) => {
                     bytes += reply.size();
                     replies.push(reply);
@@ -167,35 +165,12 @@ impl TaskRunner<'_> {
         Ok(Evaluated::Done(TaskOutcome::Replies(replies)))
     }
 
-    /// Evaluates all statements or none, and replies in RESP.
-    fn run_all_or_none(&self, db: &mut Db<'_>, batch: &CommandBatch) -> Result<Evaluated, Abort> {
-        if let Some((_, awaited)) = self.aborts.deferred {
-            return Ok(Evaluated::Deferred(awaited));
-        }
-        db.begin(batch);
-        let (before, changes) = (db.effects_bytes(), db.changes());
-        let mut out = BytesMut::new();
-        for (index, statement) in batch.statements.iter().enumerate() {
-            match self.statement(db, index, statement, changes)? {
-                Ok(reply) => resp::encode(&reply, batch.protocol, &mut out),
-                Err(unfinished) => return Ok(unfinished),
-            }
-            if out.len() > REPLY_BYTES_MAX {
-                return Err(self.abort(None, REPLY_TOO_LARGE));
-            }
-        }
-        db.check_effects(db.effects_bytes().saturating_sub(before))
-            .map_err(|error| self.abort(None, error))?;
-        Ok(Evaluated::Done(TaskOutcome::Resp(out.freeze())))
-    }
-
-    /// The reply to a statement, or why it has none yet. Deferring it aborts the task if any object has changed since `savepoint`.
+    /// The reply to a statement, or why it has none yet. Deferring it aborts the task if it has changed an object.
     fn statement(
         &self,
         db: &mut Db<'_>,
         index: usize,
         statement: &Statement,
-        savepoint: usize,
     ) -> Result<Result<Reply, Evaluated>, Abort> {
         let Aborts {
             statements,
@@ -219,7 +194,7 @@ impl TaskRunner<'_> {
             Err(Error::Reply(text) | Error::Refused(text)) => Ok(Reply::Error(text)),
             // There is nothing to undo.
             Err(Error::Aborted(text)) if db.changes() == changes => Ok(Reply::Error(text)),
-            Err(Error::Deferred(awaited)) if db.changes() == savepoint => {
+            Err(Error::Deferred(awaited)) if db.changes() == changes => {
                 Err(Evaluated::Deferred(awaited))
             }
             Err(Error::Wait(keys, wanted)) if statement.watched.is_none() => {

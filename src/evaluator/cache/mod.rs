@@ -388,7 +388,6 @@ impl ObjectCache {
     pub(crate) fn end_round(
         &mut self,
         mut written: Vec<Bytes>,
-        cluster_version: u16,
         life: Life,
         slice: usize,
         mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
@@ -419,7 +418,7 @@ impl ObjectCache {
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
             entry.is_changed_in_round = false;
-            let mut update = entry.object.take_update(self.time, cluster_version, life);
+            let mut update = entry.object.take_update(self.time, life);
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
                 self.flushes.on_written(&key);

@@ -1,7 +1,6 @@
 //! Hashes.
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
@@ -79,7 +78,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
     }
     for (name, value) in arguments.pairs() {
         db.check_name(name)?;
-        db.check_field(value.len())?;
+        db.check_length(value.len())?;
     }
     let hash = db.write_named::<Hash>(key, arguments.rest().iter().step_by(2))?;
     let mut added = 0;
@@ -93,7 +92,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
 fn hsetnx(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (key, name, value) = (arguments.next()?, arguments.next()?, arguments.next()?);
     db.check_name(name)?;
-    db.check_field(value.len())?;
+    db.check_length(value.len())?;
     let hash = db.read_named::<Hash>(key, [name])?;
     if hash.is_some_and(|hash| hash.get(name).is_some()) {
         return Ok(Reply::ZERO);
@@ -150,13 +149,8 @@ fn hincrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> 
     };
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    let has_fractions = Feature::Fractions.is_in(db.cluster_version());
     let hash = db.write_named::<Hash>(key, [name])?;
-    if has_fractions {
-        hash.add_up_to(name, sum.clone());
-    } else {
-        hash.set(name, sum.clone());
-    }
+    hash.add_up_to(name, sum.clone());
     db.emit(Class::Hash, "hincrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }

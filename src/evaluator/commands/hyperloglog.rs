@@ -1,7 +1,6 @@
 //! `HyperLogLog`: strings that estimate how many different elements were added. Each region's additions count.
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
@@ -19,7 +18,6 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn pfadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    db.require(Feature::HyperLogLog, "HyperLogLog")?;
     let key = arguments.next()?;
     let text = db.read::<Text>(key)?.map(Text::get);
     if text
@@ -45,7 +43,6 @@ fn pfcount(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn pfmerge(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    db.require(Feature::HyperLogLog, "HyperLogLog")?;
     let union = union(db, arguments.rest())?;
     write(db, arguments.next()?, &union)?;
     Ok(Reply::OK)

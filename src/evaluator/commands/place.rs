@@ -1,9 +1,9 @@
 //! `PLACE`, an idempotent command of Sterna: restores an item or entry at the position that the change feed reported.
 
 use bytes::Bytes;
+use sterna_core::RegionId;
 use sterna_core::evaluation::Reply;
 use sterna_core::state::{KeyType, group_record};
-use sterna_core::{Feature, RegionId};
 
 use super::arguments::Arguments;
 use super::{Command, Keys};
@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::feed::elements::parse_position;
 use crate::number::parse_integer;
 use crate::types::entry_id::EntryId;
-use crate::types::groups::{Generation, Name, Record, check_name};
+use crate::types::groups::{Name, Record, check_name};
 use crate::types::hash::Hash;
 use crate::types::list::List;
 use crate::types::set::Set;
@@ -118,12 +118,8 @@ fn place_element(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> 
 
 fn place_in_group(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) -> Result<Reply> {
     const INVALID: Error = Error::new("ERR this is no part of a group of consumers");
-    db.require(Feature::ConsumerGroups, "groups of consumers")?;
     let (group, name) = (arguments.next()?, Name::parse(arguments.next()?));
     let name = name.ok_or(INVALID)?;
-    if name.generation() != Generation::NONE {
-        db.require(Feature::GroupGenerations, "generations of groups")?;
-    }
     check_name(group)?;
     if arguments.is_empty() {
         if let Some(stream) = db.edit::<Stream>(key)? {
@@ -132,20 +128,7 @@ fn place_in_group(db: &mut Db<'_>, key: &Bytes, mut arguments: Arguments<'_>) ->
         return Ok(Reply::OK);
     }
     db.check_length(arguments.rest().iter().map(Bytes::len).sum())?;
-    let mut record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
-    let has_rewinds = Feature::GroupRewinds.is_in(db.cluster_version());
-    let groups = &mut db.write::<Stream>(key)?.groups;
-
-    if let Record::Start(_, generation, start) = &mut record
-        && start.is_set
-        && !has_rewinds
-    {
-        // Nodes of an earlier release could not read the start, and would prefer the creation.
-        start.is_set = false;
-        if let Some(creation) = groups.get(group).and_then(|it| it.creation(*generation)) {
-            groups.remove(group, &creation);
-        }
-    }
-    groups.put(group, record);
+    let record = Record::parse(name, arguments.rest()).ok_or(INVALID)?;
+    db.write::<Stream>(key)?.groups.put(group, record);
     Ok(Reply::OK)
 }

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use sterna_core::Direction;
 use sterna_core::evaluation::Reply;
-use sterna_core::{Direction, Feature};
 use sterna_wire::resp::format_float;
 
 use super::arguments::Arguments;
@@ -14,7 +14,7 @@ use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::list::End;
-use crate::types::sorted_set::{Fractions, ScoreEntry, SortedSet};
+use crate::types::sorted_set::{ScoreEntry, SortedSet};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("zadd", -4, Keys::FIRST, |db, arguments| {
@@ -104,16 +104,15 @@ impl Options {
         self
     }
 
-    /// The condition that other regions must know, if this cluster version can store it.
-    fn direction(self, cluster_version: u16) -> Option<Direction> {
-        let direction = if self.only_new {
+    /// The condition that other regions must know.
+    fn direction(self) -> Option<Direction> {
+        if self.only_new {
             Some(Direction::Neither)
         } else if self.only_greater {
             Some(Direction::Up)
         } else {
             self.only_less.then_some(Direction::Down)
-        };
-        direction.filter(|_| Feature::ScoreConditions.is_in(cluster_version))
+        }
     }
 }
 
@@ -155,12 +154,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         db.check_name(member)?;
     }
 
-    let fractions = if Feature::Fractions.is_in(db.cluster_version()) {
-        Fractions::Count
-    } else {
-        Fractions::Overwrite
-    };
-    let direction = options.direction(db.cluster_version());
+    let direction = options.direction();
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
     let mut written = Vec::new();
@@ -183,7 +177,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             return Err(Error::new("ERR resulting score is not a number (NaN)"));
         }
         if adds {
-            set.add(member, number, fractions, direction);
+            set.add(member, number, direction);
         } else {
             set.set_towards(member, score, direction);
             written.push(member);

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{Reply, Wanted};
-use sterna_core::{Element, EntryRun, Feature, Filter, Order, TrimRange};
+use sterna_core::{Element, EntryRun, Filter, Order, TrimRange};
 
 use super::arguments::Arguments;
 use super::{Blocks, Command, Keys};
@@ -96,7 +96,6 @@ impl Options {
                     kept,
                     is_exact: !self.is_approximate,
                     limit,
-                    spares_late: false,
                 }));
             }
         };
@@ -217,8 +216,6 @@ fn xtrim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 
 /// Loads enough of a stream to trim it, even after one more entry. Returns the trim adjusted to the loaded part.
 fn for_trim<'d>(db: &'d mut Db<'_>, key: &Bytes, mut trim: Trim) -> Result<(&'d mut Stream, Trim)> {
-    trim.spares_late = Feature::LateEntries.is_in(db.cluster_version());
-
     let stream = match &mut trim.kept {
         TrimStrategy::Last(count) => {
             let len = db.len::<Stream>(key)?;

@@ -1,7 +1,6 @@
 //! Strings.
 
 use bytes::{Bytes, BytesMut};
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
@@ -289,12 +288,8 @@ fn incrbyfloat(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let delta = LongDouble::parse(arguments.next()?).ok_or(Error::NOT_FLOAT)?;
     let sum = value.add(delta).ok_or(Error::INFINITE)?;
     let sum = Bytes::from(sum.to_string());
-    if Feature::Fractions.is_in(db.cluster_version()) {
-        db.check_length(sum.len())?;
-        db.write::<Text>(key)?.add_up_to(sum.clone());
-    } else {
-        db.set_text(key, sum.clone(), true)?;
-    }
+    db.check_length(sum.len())?;
+    db.write::<Text>(key)?.add_up_to(sum.clone());
     db.emit(Class::String, "incrbyfloat", key);
     Ok(Reply::Bulk(sum))
 }

@@ -317,17 +317,6 @@ fn only_a_token_that_may_write_all_keys_changes_the_notifications() {
 }
 
 #[test]
-fn notifications_need_version_7() {
-    let mut round = round(
-        &Access::default(),
-        pipeline("sterna.notify |sterna.notify KEA"),
-    );
-    round.cluster_version = 6;
-    let (replies, _) = evaluate(round);
-    assert!(replies.starts_with("+OK|-ERR") && replies.contains("sterna upgrade finish"));
-}
-
-#[test]
 fn a_command_with_a_long_key_changes_nothing() {
     for command in variants("k:", &"k".repeat(Limits::KEY_BYTES_MAX + 1)) {
         check_refused_everywhere(&Access::default(), &command, "ERR the key is too long");

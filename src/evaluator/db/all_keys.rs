@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::state::{
     Census, End, KeyName, NamesPage, NamesQuery, Presence, Sweepable, key_names,
 };
-use sterna_core::{Feature, Limits, Token, VersionVector};
+use sterna_core::{Limits, Token, VersionVector};
 
 use super::flushes::FlushedPage;
 use super::{Db, Waiting};
@@ -103,9 +103,7 @@ impl Db<'_> {
         let found = found.chain(unknown).chain(flush.written);
         let all: BTreeSet<Bytes> = found.chain(self.cache.unapplied().cloned()).collect();
         // Outside caches, a flush spares what it has not seen.
-        let ends_unseen = self.life.is_cache
-            && !self.life.is_single_region
-            && Feature::Floors.is_in(self.cluster_version);
+        let ends_unseen = self.life.is_cache && !self.life.is_single_region;
         if ends_unseen && next.is_none() {
             self.flushed.push(database);
             self.changes += 1;

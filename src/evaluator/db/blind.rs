@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use sterna_core::Eviction;
 use sterna_core::evaluation::EvalRound;
-use sterna_core::{Eviction, Feature};
 
 use super::{Db, Waiting};
 
@@ -25,8 +25,7 @@ impl Blindness {
         Self {
             matters: round.cache.eviction != Eviction::Never
                 && !round.cache.whole_sets
-                && !round.is_single_region
-                && Feature::CausalExpiry.is_in(round.cluster_version),
+                && !round.is_single_region,
             is_blind: BTreeMap::new(),
         }
     }

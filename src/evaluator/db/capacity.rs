@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::{Awaited, EvictionReport, EvictionWork, Victim, WriteBudget};
 use sterna_core::state::{End, KeyView, LiveSize};
-use sterna_core::{Duration, Eviction, Feature, Token};
+use sterna_core::{Duration, Eviction, Token};
 
 use super::{Class, Db};
 use crate::databases::client_key;
@@ -63,7 +63,6 @@ impl Db<'_> {
     /// Deletes these stored keys. Must be called before any command batch has changed something.
     pub(crate) fn evict(&mut self, victims: &[Victim]) -> Result<()> {
         let eviction = self.capacity.eviction;
-        let has_floors = Feature::Floors.is_in(self.cluster_version);
         for Victim { key, birth } in victims {
             let births = KeyView::plain(self.source.keyspace, key);
             if self.cache.is_unapplied(key) || births.last_birth(self.source.store)? > *birth {
@@ -73,13 +72,7 @@ impl Db<'_> {
             let is_locked = self.cache.jobs.locked().any(|locked| locked == key);
             let existed = match self.cache.object(key, LoadScope::TYPE, &self.source) {
                 Ok(it) if it.value().is_none() => false,
-                Ok(it) if eviction.allows(it.expires().is_some()) => {
-                    if !has_floors && it.expires().is_some() {
-                        // Otherwise the expiry record would stay until the old deadline.
-                        it.set_expires(Some(self.now + 1));
-                    }
-                    true
-                }
+                Ok(it) if eviction.allows(it.expires().is_some()) => true,
                 Err(error @ Error::Store(_)) => return Err(error),
                 // Evict without loading: a loaded key might leave the object cache before it is chosen again.
                 Err(_) if eviction.allows(false) && !is_locked => true,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::state::{
     Intent, Keep, KeyTime, KeyType, KeyUpdate, KeyView, Life, Sweepable, Ttl,
 };
-use sterna_core::{Element, Feature, KeyChange, Timestamp};
+use sterna_core::{Element, KeyChange, Timestamp, Write};
 
 use super::Db;
 use crate::error::Result;
@@ -21,10 +21,7 @@ impl Db<'_> {
         sweepable: &Sweepable,
     ) -> Result<()> {
         let view = KeyView::plain(self.source.keyspace, key);
-        // Another region may have reached that version first.
-        if !Feature::FieldDeadlines.is_in(self.cluster_version)
-            || !view.are_field_deadlines_within(name, &sweepable.stable, self.source.store)?
-        {
+        if !view.are_field_deadlines_within(name, &sweepable.stable, self.source.store)? {
             return Ok(());
         }
 
@@ -51,7 +48,7 @@ impl Db<'_> {
             birth: Some(Timestamp::ZERO),
             ..self.life
         };
-        let write = update.into_write(key.clone(), life, self.cluster_version);
+        let write = Write::update(key.clone(), update, life);
         self.swept_fields.push(write);
         Ok(())
     }

@@ -123,10 +123,6 @@ impl Db<'_> {
 
     /// Notes a page in this region's log of flushes.
     pub(super) fn log_flush(&mut self, page: FlushedPage) -> Result<()> {
-        if !Feature::DeletionLogs.is_in(self.cluster_version) {
-            return Ok(());
-        }
-
         let key = flushes_key(self.region);
         let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?;
         let stored = object.value().and_then(Text::of).map(Text::get);

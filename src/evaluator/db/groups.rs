@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use sterna_core::state::{load_record, read_record};
-use sterna_core::{Dot, Element, Feature, Record, RecordKey, RegionId, State};
+use sterna_core::{Dot, Element, Record, RecordKey, RegionId, State};
 
 use super::Db;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::object::Source;
 use crate::types::entry_id::EntryId;
-use crate::types::groups::{Generation, Name};
+use crate::types::groups::Name;
 use crate::types::stream::{EntryKey, Stream, position};
 
 /// Tells which entries of a stream may still arrive. Anti-entropy brings them in any order.
@@ -95,30 +95,11 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// The generation of a group that is created now.
-    pub(crate) fn new_generation(&self) -> Generation {
-        if Feature::GroupGenerations.is_in(self.cluster_version) {
-            Generation(self.now)
-        } else {
-            Generation::NONE
-        }
-    }
-
     /// The smallest id from `id` on that no other region would choose.
     pub(crate) fn own_id(&self, id: EntryId) -> Result<EntryId> {
         let state = State::load(self.partition, self.source.store)?;
         let regions = &state.coverage.incarnations;
         let rank = regions.keys().position(|region| *region == self.region);
         Ok(rank.map_or(id, |rank| id.aligned(rank as u64, regions.len() as u64)))
-    }
-
-    /// Refuses what nodes of an earlier release could not store.
-    pub(crate) fn require(&self, feature: Feature, what: &str) -> Result<()> {
-        if feature.is_in(self.cluster_version) {
-            return Ok(());
-        }
-        Err(Error::refused(format!(
-            "ERR this cluster still lets nodes of earlier releases take part, which do not know {what}. If there are none, type `sterna upgrade finish`"
-        )))
     }
 }

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{EFFECTS_BYTES_MAX, SCRIPTS_TIME_MAX};
-use sterna_core::{Feature, Limits, Slot};
+use sterna_core::{Limits, Slot};
 
 use super::{Db, Waiting};
 use crate::error::{Error, Result};
 use crate::scripts::SCRIPT_TIME_MAX;
-use crate::types::long_names::is_long;
 use crate::types::value::element_bytes;
 
 impl Db<'_> {
@@ -121,25 +120,14 @@ impl Db<'_> {
         Ok(())
     }
 
-    /// Checks the length of the value of a field. Up to cluster version 6, it has no limit of its own.
-    pub(crate) fn check_field(&self, bytes: usize) -> Result<()> {
-        if Feature::LargeValues.is_in(self.cluster_version) {
-            self.check_length(bytes)?;
-        }
-        Ok(())
-    }
-
     /// Checks the length of a new member or field.
     pub(crate) fn check_name(&self, name: &Bytes) -> Result<()> {
         let limit = self.key_bytes_max.max(self.value_bytes_max);
-        let text = if name.len() > limit {
-            format!("ERR a member or field is too long: at most {limit} bytes (value_bytes_max)")
-        } else if is_long(name) && !Feature::LongNames.is_in(self.cluster_version) {
-            "ERR a member or field is too long: at most 8192 bytes until `sterna upgrade finish`"
-                .to_owned()
-        } else {
-            return Ok(());
-        };
-        Err(Error::refused(text))
+        if name.len() > limit {
+            return Err(Error::refused(format!(
+                "ERR a member or field is too long: at most {limit} bytes (value_bytes_max)"
+            )));
+        }
+        Ok(())
     }
 }

@@ -195,10 +195,6 @@ impl<'a> Db<'a> {
         self.database
     }
 
-    pub(crate) fn cluster_version(&self) -> u16 {
-        self.cluster_version
-    }
-
     /// The size of what this round changes, in bytes.
     pub(crate) fn effects_bytes(&self) -> usize {
         self.cache.effects_bytes() + self.published_bytes
@@ -597,7 +593,7 @@ impl<'a> Db<'a> {
         });
         writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
-        let (version, life, slice) = (self.cluster_version, self.life, self.source.sizes.slice);
+        let (life, slice) = (self.life, self.source.sizes.slice);
         let visit = |key: &Bytes, object: Option<&Object>, update: Option<(KeyUpdate, Life)>| {
             let ready_count = object
                 .zip(update.as_ref())
@@ -613,10 +609,9 @@ impl<'a> Db<'a> {
                     expires: object.expires(),
                 });
             }
-            writes
-                .extend(update.map(|(update, life)| update.into_write(key.clone(), life, version)));
+            writes.extend(update.map(|(update, life)| Write::update(key.clone(), update, life)));
         };
-        self.cache.end_round(swept, version, life, slice, visit);
+        self.cache.end_round(swept, life, slice, visit);
         self.end_notifications(written);
         Evaluation {
             results: tasks.results,

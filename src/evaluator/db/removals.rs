@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use sterna_core::evaluation::EFFECTS_BYTES_MAX;
 use sterna_core::state::TrimSurvey;
-use sterna_core::{Element, Feature, Filter, Selection, TrimRange};
+use sterna_core::{Element, Filter, Selection, TrimRange};
 
 use super::{Db, Waiting};
 use crate::error::Result;
@@ -20,7 +20,7 @@ use crate::types::value::{Value, element_bytes, removal_bytes};
 
 /// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
 const TRIM_REST_BYTES_MAX: usize = 4 << 20;
-/// By how much removals may exceed [`EFFECTS_BYTES_MAX`]. The log entry still fits into a message, also for earlier releases.
+/// By how much removals may exceed [`EFFECTS_BYTES_MAX`]. The log entry still fits into a message.
 const EXTRA_BYTES_MAX: usize = 3 << 20;
 
 /// Why a removal should be a trim.
@@ -45,8 +45,7 @@ impl Motive {
 impl Db<'_> {
     /// Removes the members with these ranks from a sorted set. At least one member must stay.
     pub(crate) fn remove_ranks(&mut self, key: &Bytes, ranks: Range<usize>) -> Result<()> {
-        if Feature::Selections.is_in(self.cluster_version)
-            && let Some(motive) = self.motive_for_ranks(key, &ranks)?
+        if let Some(motive) = self.motive_for_ranks(key, &ranks)?
             && self.trim_ranks(key, &ranks, motive)?
         {
             return Ok(());
@@ -63,11 +62,8 @@ impl Db<'_> {
         elements: Vec<Element>,
         ranges: impl IntoIterator<Item = TrimRange>,
     ) -> Result<()> {
-        if !Feature::Trims.is_in(self.cluster_version)
-            || self
-                .motive_for_cut(key, &elements, self.source.sizes.trim)?
-                .is_none()
-        {
+        let motive = self.motive_for_cut(key, &elements, self.source.sizes.trim)?;
+        if motive.is_none() {
             return self.remove_cut(key, elements);
         }
         ranges
@@ -91,8 +87,7 @@ impl Db<'_> {
             }
         };
 
-        if Feature::Selections.is_in(self.cluster_version)
-            && let Some(motive) = self.motive_for_cut(key, &elements, few)?
+        if let Some(motive) = self.motive_for_cut(key, &elements, few)?
             && let Some(mut survey) = self.survey(key, &filter)?
         {
             exceptions.append(&mut survey.exceptions);
@@ -144,16 +139,13 @@ impl Db<'_> {
 
     /// Whether a removal by name is written in slices.
     fn needs_job(&self, elements: &[Element]) -> bool {
-        let is_too_large =
-            self.effects_bytes() + bytes_of(elements) > self.effects_bytes_max + self.extra_bytes;
         if self.is_atomic() {
-            // The releases without trims did not refuse such a transaction, so a cluster of their version does not either.
-            return is_too_large && !Feature::Trims.is_in(self.cluster_version);
+            return false;
         }
 
-        // Up to cluster version 6, the client would not wait for the slices.
-        is_too_large
-            || Feature::Tasks.is_in(self.cluster_version) && elements.len() > self.source.sizes.bulk
+        let is_too_large =
+            self.effects_bytes() + bytes_of(elements) > self.effects_bytes_max + self.extra_bytes;
+        is_too_large || elements.len() > self.source.sizes.bulk
     }
 
     fn motive_for_ranks(&mut self, key: &Bytes, ranks: &Range<usize>) -> Result<Option<Motive>> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sterna_core::state::{
     Intent, Keep, KeyType, KeyUpdate, KeyView, Life, SweepPlan, Sweepable, Ttl,
 };
-use sterna_core::{Feature, KeyChange, Timestamp, Wall};
+use sterna_core::{KeyChange, Timestamp, Wall, Write};
 
 use super::Db;
 use crate::error::{Error, Result};
@@ -31,7 +31,6 @@ impl Db<'_> {
         if !due.is_empty() {
             unapplied.extend(self.cache.unapplied().cloned());
         }
-        let has_siblings = Feature::CausalExpiry.is_in(self.cluster_version);
         let mut records = 0;
         let records_full = self.cache.records_read() + limit * RECORDS_PER_KEY;
         for (number, deadline) in due.into_iter().enumerate() {
@@ -47,7 +46,7 @@ impl Db<'_> {
             } else if unapplied.insert(key.clone()) {
                 // A key may have several deadlines. Its sweep is such a write, too.
                 let plan = sweepable.plan(keyspace, key, store)?;
-                if plan == SweepPlan::OldExpiry || plan != SweepPlan::Wait && has_siblings {
+                if plan != SweepPlan::Wait {
                     self.catch_up_on_swept(&deadline)?;
                     self.sweep_key(key, plan, *sweepable.deadlines.end(), &mut records)?;
                 }
@@ -76,11 +75,6 @@ impl Db<'_> {
             Err(Error::Deferred(_)) => return Ok(()),
             found => found?,
         };
-        if view.has_passed() && key_type.is_some() && !Feature::KeyLife.is_in(self.cluster_version)
-        {
-            // A region with a higher cluster version has rewritten the key, and will sweep it. This region could only delete all of it.
-            return Ok(());
-        }
         let update = KeyUpdate {
             time: self.source.time,
             keep: if plan == SweepPlan::Siblings {
@@ -101,8 +95,7 @@ impl Db<'_> {
             birth: Some(Timestamp::ZERO),
             ..self.life
         };
-        self.swept
-            .push(update.into_write(key.clone(), life, self.cluster_version));
+        self.swept.push(Write::update(key.clone(), update, life));
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! What clients see of single elements of a key, for the change feed.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use sterna_core::state::{ElementValue, STREAM_POSITION_BYTES, group_record};
 use sterna_core::{Added, Element, RegionId};
 use sterna_wire::resp::format_float;
@@ -94,17 +95,10 @@ pub(crate) fn entry_origin(position: &Bytes) -> Option<RegionId> {
 
 /// The position of an item in a list as a text. Positions sort like these texts.
 pub(crate) fn position_text(position: &[u8]) -> String {
-    position.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(position)
 }
 
 /// Reads the text of a position.
 pub(crate) fn parse_position(text: &[u8]) -> Option<Bytes> {
-    let mut position = BytesMut::with_capacity(text.len() / 2);
-    for digits in text.chunks(2) {
-        let digits = std::str::from_utf8(digits)
-            .ok()
-            .filter(|digits| digits.len() == 2)?;
-        position.extend([u8::from_str_radix(digits, 16).ok()?]);
-    }
-    Some(position.freeze())
+    HEXLOWER_PERMISSIVE.decode(text).ok().map(Bytes::from)
 }

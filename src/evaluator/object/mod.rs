@@ -10,7 +10,7 @@ use bytes::Bytes;
 use sterna_core::state::{
     End, ExpireIf, Intent, Keep, KeyTime, KeyType, KeyUpdate, Life, Ttl, group_record,
 };
-use sterna_core::{Element, Feature, KeyChange, Timestamp, TrimRange};
+use sterna_core::{Element, KeyChange, Timestamp, TrimRange};
 
 use crate::types::long_names;
 use crate::types::value::{Value, removal_bytes};
@@ -367,12 +367,7 @@ impl Object {
 
     /// Takes the changes since the last call. `None` if there are none: then hidden elements stay, too. `life` has the fields that are the
     /// same for all keys.
-    pub(crate) fn take_update(
-        &mut self,
-        time: KeyTime,
-        cluster_version: u16,
-        life: Life,
-    ) -> Option<(KeyUpdate, Life)> {
+    pub(crate) fn take_update(&mut self, time: KeyTime, life: Life) -> Option<(KeyUpdate, Life)> {
         let mut elements = self.take_change();
         let intent = self.take_intent(&mut elements);
         let trimmed = std::mem::take(&mut self.trimmed);
@@ -390,9 +385,8 @@ impl Object {
         }
         let is_changed = std::mem::take(&mut self.is_changed);
         let mut end = std::mem::take(&mut self.end);
-        let has_floors = Feature::Floors.is_in(cluster_version);
         // A key that is missing here may exist elsewhere.
-        let ends_unseen = end == End::Deleted && has_floors && !life.is_single_region;
+        let ends_unseen = end == End::Deleted && !life.is_single_region;
         if !is_changed && elements.is_empty() && trimmed.is_empty() && !ends_unseen {
             return None;
         }
@@ -400,14 +394,11 @@ impl Object {
         if life.is_cache && self.has_other_type && self.keep == Keep::Nothing && end == End::None {
             end = End::Deleted;
         }
-        self.has_other_type &= life.is_cache && has_floors && self.keep != Keep::Nothing;
+        self.has_other_type &= life.is_cache && self.keep != Keep::Nothing;
         if is_created {
             self.birth = Timestamp::at(time.now);
         }
-        // The new floor hides all early elements, unless there can be blind additions.
-        if life.is_cache && end != End::None && !Feature::CausalExpiry.is_in(cluster_version) {
-            self.early = EarlyElements::Nothing;
-        } else if is_created && self.early == EarlyElements::Hidden {
+        if is_created && self.early == EarlyElements::Hidden {
             self.early = EarlyElements::Visible;
         }
         let life = Life {
@@ -416,26 +407,16 @@ impl Object {
             birth: (!is_created).then_some(self.birth),
             ..life
         };
-        // Up to cluster version 8, every value cancels the deadline.
-        let repeats_deadline = !Feature::CausalExpiry.is_in(cluster_version)
-            && elements
-                .put
-                .iter()
-                .any(|(element, _)| *element == Element::Value);
         let new_deadline = self.new_deadline.take().filter(|_| self.value.is_none());
         let deadline = self.expires.or(new_deadline);
         let ttl = match deadline {
-            Some(deadline) if is_changed || repeats_deadline => Ttl::Until(deadline),
+            Some(deadline) if is_changed => Ttl::Until(deadline),
             Some(_) => Ttl::Same,
             None if self.value.is_some() && self.has_stored_expiry => Ttl::None,
             None => Ttl::Untouched,
         };
         self.has_stored_expiry |= deadline.is_some();
-        let keep = self.keep;
-        // At earlier cluster versions, only a deletion removes what is hidden.
-        if keep == Keep::Nothing || Feature::KeyLife.is_in(cluster_version) {
-            self.keep = Keep::All;
-        }
+        let keep = std::mem::replace(&mut self.keep, Keep::All);
         let update = KeyUpdate {
             time,
             keep,

@@ -7,7 +7,7 @@ use sterna_core::evaluation::Reply;
 
 use crate::db::Db;
 use crate::error::Result;
-use crate::{RedisVersion, is_allowed};
+use crate::{REDIS_VERSION, is_allowed};
 
 /// The wanted sections, if `command` is `INFO`.
 pub(super) fn sections(command: &[Bytes]) -> Option<&[Bytes]> {
@@ -25,8 +25,7 @@ pub(super) fn reply(db: &mut Db<'_>, wanted: &[Bytes]) -> Result<Reply> {
     // With several partitions, scripts follow the rules of Redis Cluster.
     let is_cluster = db.slots.is_some();
     let server = format!(
-        "redis_version:{}\r\nredis_mode:{}\r\nserver_name:sterna\r\nsterna_version:{}\r\nserver_time_usec:{}\r\n",
-        RedisVersion::of(db.cluster_version()).text,
+        "redis_version:{REDIS_VERSION}\r\nredis_mode:{}\r\nserver_name:sterna\r\nsterna_version:{}\r\nserver_time_usec:{}\r\n",
         if is_cluster { "cluster" } else { "standalone" },
         env!("CARGO_PKG_VERSION"),
         db.now * 1000,

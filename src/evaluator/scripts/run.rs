@@ -12,9 +12,9 @@ use super::call::Caller;
 use super::conversion::to_reply;
 use super::meter::Meter;
 use super::sandbox::Sandbox;
-use crate::RedisVersion;
 use crate::db::{Db, Waiting};
 use crate::error::{Error, Result};
+use crate::version::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 
 /// How a script is called.
 pub(crate) struct Call<'a> {
@@ -64,9 +64,10 @@ fn run_in(
     call: &Call<'_>,
 ) -> mlua::Result<Reply> {
     let (lua, guard) = (&sandbox.lua, &sandbox.guard);
-    let version = RedisVersion::of(caller.db.cluster_version());
-    sandbox.redis.raw_set("REDIS_VERSION", version.text)?;
-    sandbox.redis.raw_set("REDIS_VERSION_NUM", version.number)?;
+    sandbox.redis.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+    sandbox
+        .redis
+        .raw_set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
 
     // Interning strings with colliding hashes is slow.
     let mut meter = Meter::new(lua);

@@ -7,6 +7,7 @@ use sterna_core::evaluation::{
     CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Task, TaskOutcome,
 };
 use sterna_core::{KeyspaceId, Memory, PartitionId, Time};
+use sterna_wire::resp::encode_all;
 
 use crate::Evaluator;
 use crate::testing::{PARTITION, alone, batch, on_empty_store, round_of};
@@ -31,7 +32,7 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
     let round = EvalRound {
         key_bytes_max: 1000,
         value_bytes_max: 1 << 26,
-        ..round_of(batches.map(Task::Legacy).collect())
+        ..round_of(batches.map(Task::commands).collect())
     };
     on_empty_store(evaluator, round)
 }
@@ -39,8 +40,8 @@ fn evaluate_pipelines(evaluator: &mut Evaluator, pipelines: &[&[&[&str]]]) -> Ev
 /// The reply to each command.
 fn replies(evaluation: &Evaluation) -> Vec<String> {
     let results = evaluation.results.iter().map(|result| match result {
-        Evaluated::Done(TaskOutcome::Resp(replies)) => {
-            String::from_utf8_lossy(replies).into_owned()
+        Evaluated::Done(TaskOutcome::Replies(replies)) => {
+            String::from_utf8_lossy(&encode_all(replies, 2)).into_owned()
         }
         other => panic!("{other:?}"),
     });
@@ -478,7 +479,7 @@ fn keyspaces_share_no_scripts() {
             .split(' ')
             .map(|word| word.to_owned().into())
             .collect();
-        let round = round_of(vec![Task::Legacy(batch([alone(command)]))]);
+        let round = round_of(vec![Task::commands(batch([alone(command)]))]);
         let partition = PartitionId {
             keyspace: KeyspaceId(keyspace),
             ..PARTITION

@@ -1,4 +1,4 @@
-//! Fractional increments that add up across regions. Since cluster version 7.
+//! Fractional increments that add up across regions.
 //!
 //! A command computes its result as Redis does. What it adds to the counter is the exact difference between that result and the value
 //! before, in fixed point. So a single writer sees the digits of Redis, and the sum does not depend on the order of merges.

@@ -1,4 +1,4 @@
-//! Members and fields that are too long for the name of a record. Since cluster version 7.
+//! Members and fields that are too long for the name of a record.
 //!
 //! The record is named by an *alias*, which has the SHA-256 of the name, and its value begins with the name. A counter has no such value,
 //! so these members and fields have none: an addition writes the sum.
@@ -7,7 +7,7 @@ use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::Element;
 
-/// The longest name that is stored as it is. Earlier releases accept no longer ones.
+/// The longest name that is stored as it is. Stored data depends on it, so it cannot change.
 const SHORT_BYTES_MAX: usize = 8 << 10;
 /// An alias begins with these random bytes.
 const MARK: &[u8; 16] = b"\xff\x8e\x1b\xd4\x67\x00\xa9\x3c\xf2\x55\x91\x0d\xc8\x7a\xe3\x26";

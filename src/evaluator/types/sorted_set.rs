@@ -82,7 +82,7 @@ impl Score {
     }
 
     /// Adds to the counter, so that the increments of all regions count. If that does not give the exact sum, overwrites the score.
-    fn add(&mut self, delta: f64, fractions: Fractions, direction: Option<Direction>) {
+    fn add(&mut self, delta: f64, direction: Option<Direction>) {
         let sum = self.value() + delta;
         let is_exact = |number: f64| number.fract() == 0.0 && number.abs() < EXACT_MAX / 2.0;
         let is_whole = is_exact(self.written.unwrap_or(0.0)) && self.fraction.sum() == 0;
@@ -93,9 +93,7 @@ impl Score {
             self.delta = Some(self.delta.unwrap_or(0) + delta);
             return;
         }
-        if fractions == Fractions::Count
-            && let Some((after, before)) = score_units(sum).zip(self.units())
-        {
+        if let Some((after, before)) = score_units(sum).zip(self.units()) {
             self.fraction.add(after.wrapping_sub(before));
             self.added.get_or_insert(0);
             if self.value().to_bits() == sum.to_bits() {
@@ -104,15 +102,6 @@ impl Score {
         }
         self.set(sum, direction);
     }
-}
-
-/// How an increment is stored if it or the score is not an integer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fractions {
-    /// It adds up with the increments of other regions. Since cluster version 7.
-    Count,
-    /// The sum overwrites the score.
-    Overwrite,
 }
 
 /// A score and its member, ordered by score, then by name.
@@ -336,17 +325,11 @@ impl SortedSet {
     }
 
     /// Adds to the score of a member, or creates it. The sum must be a number. The direction matters if the sum overwrites the score.
-    pub(crate) fn add(
-        &mut self,
-        member: &Bytes,
-        delta: f64,
-        fractions: Fractions,
-        direction: Option<Direction>,
-    ) -> bool {
+    pub(crate) fn add(&mut self, member: &Bytes, delta: f64, direction: Option<Direction>) -> bool {
         if is_long(member) {
             return self.set_towards(member, self.score(member).unwrap_or(0.0) + delta, direction);
         }
-        self.change(member, |entry| entry.add(delta, fractions, direction))
+        self.change(member, |entry| entry.add(delta, direction))
     }
 
     fn change(&mut self, member: &Bytes, change: impl FnOnce(&mut Score)) -> bool {

@@ -77,8 +77,6 @@ pub(crate) struct Trim {
     pub(crate) is_exact: bool,
     /// The limit on removed entries.
     pub(crate) limit: usize,
-    /// Whether `MINID` also keeps the entries that a group has [yet to get](Groups::late_until) although it has passed their ids.
-    pub(crate) spares_late: bool,
 }
 
 /// The range that covers an id in all regions.
@@ -371,8 +369,10 @@ impl Stream {
     }
 
     /// If a trim spares this entry as a late one: the id up to which it spares all entries of that region.
+    ///
+    /// `MINID` keeps the entries that a group has [yet to get](Groups::late_until), although it has passed their ids.
     fn spared_until(&self, place: EntryKey, trim: Trim) -> Option<EntryId> {
-        let (TrimStrategy::From(first_kept), true) = (trim.kept, trim.spares_late) else {
+        let TrimStrategy::From(first_kept) = trim.kept else {
             return None;
         };
         let last_trimmed = first_kept.previous().filter(|last| place.0 <= *last)?;
@@ -577,7 +577,6 @@ mod tests {
             kept: TrimStrategy::Last(0),
             is_exact: true,
             limit: usize::MAX,
-            spares_late: true,
         });
         let history = History {
             last: EntryId::new(3, 0),

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, KeyRequest, KeyWrite, Task};
-use sterna_core::state::{KeyTime, Records, Sweepable, load_record};
+use sterna_core::state::{
+    Inbound, KeyTime, Records, StagingLimits, StagingMode, Sweepable, load_record,
+};
 use sterna_core::{
     CLUSTER_VERSION, Collection, Command, Element, Memory, Origin, PageQuery, RecordKey, RegionId,
     Reply, Rules, StateMachine, Timestamp, Wall, Write, WriteOp,
@@ -137,7 +139,15 @@ impl Region {
         let records = Records::open(PARTITION, &other.store).unwrap();
         let page = other.machine.state().page(PARTITION, query, &records);
         let page = page.unwrap().unwrap();
-        let merged = self.apply(&Command::Merge { page, rules: RULES });
+        let merged = self.apply(&Command::Receive {
+            inbound: Inbound::Changes(page, Vec::new()),
+            rules: RULES,
+            limits: StagingLimits {
+                mode: StagingMode::default(),
+                step_bytes: u64::MAX,
+                outline_bytes_min: usize::MAX,
+            },
+        });
         let Reply::Merged { changed, .. } = merged else {
             panic!("{merged:?}");
         };

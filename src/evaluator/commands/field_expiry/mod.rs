@@ -1,9 +1,8 @@
-//! When the fields of hashes expire. Since cluster version 9.
+//! When the fields of hashes expire.
 
 mod options;
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
@@ -117,13 +116,12 @@ fn hgetex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn hsetex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    require_version(db)?;
     let key = arguments.next()?;
     let options = Options::read(db, arguments, Verb::Set)?;
     let fields = Arguments::new(options.fields);
     for (name, value) in fields.pairs() {
         db.check_name(name)?;
-        db.check_field(value.len())?;
+        db.check_length(value.len())?;
     }
 
     let names: Vec<Bytes> = fields.pairs().map(|(name, _)| name.clone()).collect();
@@ -175,13 +173,8 @@ fn remaining(db: &mut Db<'_>, mut arguments: Arguments<'_>, format: TimeFormat) 
     Ok(Reply::Array(names.iter().map(reply).collect()))
 }
 
-fn require_version(db: &Db<'_>) -> Result<()> {
-    db.require(Feature::FieldDeadlines, "the expiry of hash fields")
-}
-
 /// Reads the key. As in Redis, a wrong type is reported before wrong arguments.
 fn hash_key<'a>(db: &mut Db<'_>, arguments: &mut Arguments<'a>) -> Result<&'a Bytes> {
-    require_version(db)?;
     let key = arguments.next()?;
     db.read_named::<Hash>(key, [])?;
     Ok(key)

@@ -1,7 +1,6 @@
 //! `XINFO`.
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::lag::{Lags, integer};
@@ -22,7 +21,7 @@ type Pairs = Vec<(&'static str, Reply)>;
 pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (subcommand, key, now) = (arguments.next()?, arguments.next()?, db.now);
     // Some clients of RESP2, such as go-redis 8, refuse a reply with more items than they know.
-    let has_activity = db.protocol >= 3 && Feature::FieldDeadlines.is_in(db.cluster_version());
+    let has_activity = db.protocol >= 3;
 
     let stream = db.read::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
     if subcommand.eq_ignore_ascii_case(b"groups") {

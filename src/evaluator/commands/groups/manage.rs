@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use sterna_core::RegionId;
 use sterna_core::evaluation::Reply;
-use sterna_core::{Feature, RegionId};
 
 use super::{consumer_name, no_group, wrong_subcommand};
 use crate::commands::arguments::Arguments;
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::types::entry_id::EntryId;
-use crate::types::groups::{Group, Groups, Progress, Record, Start, check_name};
+use crate::types::groups::{Generation, Group, Groups, Progress, Record, Start, check_name};
 use crate::types::stream::Stream;
 
 const NO_KEY: Error = Error::new(
@@ -28,7 +28,6 @@ struct Options {
 }
 
 pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    db.require(Feature::ConsumerGroups, "groups of consumers")?;
     let given = arguments.next()?;
     let (subcommand, wrong) = (given.to_ascii_lowercase(), || {
         wrong_subcommand("XGROUP", given)
@@ -92,9 +91,9 @@ pub(super) fn xgroup(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
     }
     check_name(name)?;
     let kept = group.map(Group::generation);
-    let is_set = kept.is_some() && Feature::GroupRewinds.is_in(db.cluster_version());
+    let is_set = kept.is_some();
     let start = Start { progress, is_set };
-    let generation = kept.unwrap_or_else(|| db.new_generation());
+    let generation = kept.unwrap_or(Generation(now));
     let stream = db.write::<Stream>(key)?;
     stream.create();
     stream.groups.start(name, (now, region), generation, start);

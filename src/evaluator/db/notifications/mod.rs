@@ -11,13 +11,13 @@ mod fields;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use sterna_core::Element;
 use sterna_core::RecordKey;
 use sterna_core::state::{ElementValue, KeyType};
-use sterna_core::{Element, Feature};
 
 use super::Db;
 use crate::databases::{NOTIFY_SETTING, is_internal};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::object::LoadScope;
 use crate::sizes::Share;
 use crate::types::value::{Kind as _, Text};
@@ -133,11 +133,6 @@ impl Db<'_> {
     pub(crate) fn set_classes(&mut self, classes: Classes) -> Result<()> {
         if classes == self.classes() {
             return Ok(());
-        }
-        if !Feature::Notifications.is_in(self.cluster_version) {
-            return Err(Error::refused(
-                "ERR keyspace notifications need cluster version 7: type `sterna upgrade finish`",
-            ));
         }
         let key = NOTIFY_SETTING;
         let object = self.cache.object(&key, LoadScope::TYPE, &self.source)?;

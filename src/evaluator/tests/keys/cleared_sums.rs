@@ -153,14 +153,6 @@ fn clients_are_not_notified_of_the_resets() {
 }
 
 #[test]
-fn cluster_version_8_resets_all_sums_at_once() {
-    let mut region = Region::with_version(SIZED, "us-east", Sizes::DEFAULT, 8);
-    fill(&mut region, KINDS[0].0, MANY);
-    region.run(NOW, "DEL k");
-    assert_eq!(region.audited_size().records, 0);
-}
-
-#[test]
 fn expired_sums_beside_a_survivor_are_reset_in_steps() {
     for (add, read) in KINDS {
         let [mut a, mut b, mut c] = Region::three();

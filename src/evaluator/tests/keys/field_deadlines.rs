@@ -179,10 +179,9 @@ fn a_hash_is_loaded_anew_when_many_fields_expire_at_once() {
 }
 
 #[test]
-fn xinfo_has_the_items_of_redis_7_4_only_in_resp3_after_the_upgrade() {
+fn xinfo_has_the_items_of_redis_7_4_only_in_resp3() {
     let mut region = region_with("XGROUP CREATE s g 0 MKSTREAM|XGROUP CREATECONSUMER s g c");
-    for (cluster_version, protocol, is_expected) in [(8, 3, false), (9, 2, false), (9, 3, true)] {
-        region.cluster_version = cluster_version;
+    for (protocol, is_expected) in [(2, false), (3, true)] {
         for command in ["XINFO CONSUMERS s g", "XINFO STREAM s FULL"] {
             let mut request = batch(0, command);
             request.protocol = protocol;
@@ -223,24 +222,6 @@ fn watch_notices_the_expiry_of_a_field_that_was_never_read() {
 }
 
 #[test]
-fn an_earlier_cluster_version_refuses_deadlines() {
-    let mut region = region_with("HSETEX k EX 10 FIELDS 1 f x");
-    let restore = [words("RESTORE new 0"), vec![dump(&mut region, "k")]].concat();
-    region.cluster_version = 8;
-
-    let commands = [
-        "HEXPIRE k 1 FIELDS 1 f",
-        "HSETEX new EX 1 FIELDS 1 f x",
-        "HGETEX k EX 1 FIELDS 1 f",
-    ];
-    for command in commands.map(words).into_iter().chain([restore]) {
-        let reply = region.finish(NOW, &pipeline([command]));
-        assert!(reply.ends_with(b"`sterna upgrade finish`\r\n"), "{reply:?}");
-    }
-    check(&mut region, NOW, "EXISTS new → 0");
-}
-
-#[test]
 fn the_stored_and_sent_forms_stay() {
     let region = region_with("HSETEX k EX 10 FIELDS 1 f x");
     let at = Wall(NOW);
@@ -262,7 +243,7 @@ fn the_stored_and_sent_forms_stay() {
         in_feed,
     );
     let bytes = codec::encode(0, &forms);
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = data_encoding::HEXLOWER.encode(&bytes);
     let golden = include_str!("../../../../tests/fixtures/level-9-field-deadlines.txt");
     assert_eq!(hex, golden.trim_end());
 }

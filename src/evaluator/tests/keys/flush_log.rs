@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sterna_core::deletion_log::{DeletionLog, Entry, Scope, is_flushes_key};
 use sterna_core::evaluation::{CommandBatch, Evaluated, TaskOutcome};
 use sterna_core::{
-    CursorQuery, Feature, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition, FeedQuery, VisibleValue,
+    CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition, FeedQuery, VisibleValue,
 };
 use sterna_evaluator::Sizes;
 
@@ -159,12 +159,4 @@ fn concurrent_flushes_reach_all_regions_and_no_client_sees_the_log() {
         assert_eq!(region.run(later, "RANDOMKEY"), "(nil)");
         region.check_counts(later);
     }
-}
-
-#[test]
-fn earlier_cluster_versions_have_no_log() {
-    let Regions { mut a, .. } = Regions::with_version(Feature::DeletionLogs.cluster_version() - 1);
-    a.run(NOW, "SET k v");
-    a.run(NOW, "FLUSHALL");
-    assert_eq!(entries(&a), []);
 }

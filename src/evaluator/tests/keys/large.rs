@@ -1,7 +1,7 @@
 //! What large keys and long names cost, in records that are read and in rounds.
 
 use bytes::Bytes;
-use sterna_core::Feature;
+use sterna_core::Eviction;
 use sterna_core::evaluation::{Awaited, Evaluated, Job, Reply, TaskOutcome};
 use sterna_evaluator::Sizes;
 
@@ -24,7 +24,10 @@ pub(crate) fn fill(region: &mut Region, command: &str, arguments: &str, count: u
 
 /// A region with the hash `h`, the set `s`, the sorted set `z` and the list `l`.
 fn large_keys(sizes: Sizes) -> Region {
-    let mut region = Region::new("us-east", sizes);
+    with_large_keys(Region::new("us-east", sizes))
+}
+
+fn with_large_keys(mut region: Region) -> Region {
     fill(&mut region, "HSET h", "m# #", ELEMENTS);
     fill(&mut region, "SADD s", "m#", ELEMENTS);
     fill(&mut region, "ZADD z", "# m#", ELEMENTS);
@@ -32,11 +35,11 @@ fn large_keys(sizes: Sizes) -> Region {
     region
 }
 
-/// Like [`large_keys`], at a cluster version that removes the members of sorted sets only by name.
-fn large_keys_without_selections() -> Region {
-    let mut region = large_keys(Sizes::DEFAULT);
-    region.cluster_version = Feature::Selections.cluster_version() - 1;
-    region
+/// Like [`large_keys`], in a cache. That removes the members of sorted sets by name, unless a transaction would be too large.
+fn large_keys_in_cache() -> Region {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    region.eviction = Eviction::AllKeys;
+    with_large_keys(region)
 }
 
 /// The reply to a command, and how many records were read for it.
@@ -225,7 +228,7 @@ fn only_a_change_makes_a_watch_fail() {
 
 #[test]
 fn large_removals_are_written_in_slices_while_their_key_is_locked() {
-    let mut region = large_keys_without_selections();
+    let mut region = large_keys_in_cache();
     // Too much of the list stays for a trim by one record.
     fill(&mut region, "RPUSH l", &"x".repeat(50_000), 100);
     for (trim, count) in [
@@ -251,19 +254,12 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
 
 #[test]
 fn a_transaction_removes_at_once_what_fits_into_its_change_or_does_nothing() {
-    let mut region = large_keys_without_selections();
-    fill(
-        &mut region,
-        "ZADD jobs",
-        &format!("# #{}", "x".repeat(2_000)),
-        5_000,
-    );
-    fill(
-        &mut region,
-        "ZADD jobs",
-        &format!("# #{}", "y".repeat(2_000)),
-        5_000,
-    );
+    let mut region = large_keys_in_cache();
+    // A trim does not cover increments, so these members must be removed by name.
+    let padding = "x".repeat(2_000);
+    let increments = (1..=10_000).map(|n| words(&format!("ZINCRBY jobs {n} {n}{padding}")));
+    region.finish(NOW, &pipeline(increments));
+
     let exec = |command| transaction(Vec::new(), vec![words(command)]);
     assert!(
         !region
@@ -362,7 +358,7 @@ fn a_pipeline_is_divided_and_never_refused() {
 
 #[test]
 fn a_small_removal_does_not_wait_for_a_large_one() {
-    let mut region = large_keys_without_selections();
+    let mut region = large_keys_in_cache();
     fill(&mut region, "RPUSH l", "same", ELEMENTS);
     region.evaluate(NOW, vec![batch(0, "LREM l 0 same")], false);
     region.evaluate(NOW, vec![batch(0, "ZREMRANGEBYRANK z 0 10999")], false);
@@ -527,7 +523,7 @@ fn nothing_is_loaded_for_commands_that_were_given_up() {
 
 #[test]
 fn a_load_a_removal_and_a_sweep_take_turns() {
-    let mut region = large_keys_without_selections();
+    let mut region = large_keys_in_cache();
     region.finish(
         NOW,
         &pipeline((0..3_000).map(|key| words(&format!("SET k{key} v PX 1")))),

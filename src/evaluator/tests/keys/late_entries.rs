@@ -118,20 +118,6 @@ fn a_late_entry_does_not_make_a_large_trim_too_large_for_a_transaction() {
     }
 }
 
-/// Nodes of earlier releases could not read the record of a large trim that spares entries.
-#[test]
-fn an_unfinished_upgrade_spares_nothing() {
-    let mut regions = Regions::with_version(10);
-    regions.a.run(NOW, "XGROUP CREATE k g $ MKSTREAM");
-    regions.exchange();
-
-    regions.b.run(NOW, "XADD k 1-1 f late");
-    regions.a.run(NOW, "XADD k 2-1 f read");
-    regions.a.run(NOW, "XREADGROUP GROUP g c STREAMS k >");
-    regions.exchange();
-    assert_eq!(regions.a.run(NOW, "XTRIM k MINID 2-1"), "1");
-}
-
 /// The lowest `last-delivered-id` of the groups, which programs take as safe to trim to.
 fn safe_id(region: &mut Region, now: u64) -> String {
     let groups = region.run(now, "XINFO GROUPS k");

@@ -403,7 +403,7 @@ fn a_repair_reports_only_what_it_has_changed() {
     }
 }
 
-/// A repair that overtakes a delete is logged for the change feed, and so returns to the region of the delete.
+/// A repair that overtakes a delete is no change of its own, which would return to the region of the delete.
 #[test]
 fn the_repair_of_a_removal_has_no_echo() {
     let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
@@ -415,21 +415,6 @@ fn the_repair_of_a_removal_has_no_echo() {
     b.repair_last_change(&a);
     assert_eq!(b.machine.state().coverage.applied, changes);
     assert_eq!(b.run(now + 1_000, "SMEMBERS k"), "n");
-}
-
-#[test]
-fn the_echo_of_a_repair_reports_nothing() {
-    // Later cluster versions have no echo.
-    let Regions { mut a, mut b, now } = Regions::with_version(9);
-    a.run(now, "SADD k m n");
-    b.merge(&a);
-    a.run(now + 1_000, "SREM k m");
-    b.repair_last_change(&a);
-    let reply = a.merge_last_change(&b);
-    assert!(
-        matches!(&reply, sterna_core::Reply::Merged { changed, .. } if changed.is_empty()),
-        "{reply:?}"
-    );
 }
 
 #[test]

@@ -2,13 +2,11 @@
 
 use fastrand::Rng;
 use sterna_core::state::{Condition, LARGE_VALUE_BYTES};
-use sterna_core::{
-    CLUSTER_VERSION, Command, Eviction, PartitionId, Reply, Rules, Timestamp, Wall, Write, WriteOp,
-};
+use sterna_core::{Command, Eviction, PartitionId, Reply, Rules, Timestamp, Wall, Write, WriteOp};
 use sterna_evaluator::Sizes;
 
 use crate::large::NOW;
-use crate::region::{RULES, Region, Regions, SIZED, pipeline, words};
+use crate::region::{RULES, Region, Regions, SIZED, pipeline, receive, words};
 
 const HTTP: PartitionId = PartitionId { index: 0, ..SIZED };
 
@@ -35,12 +33,11 @@ fn value(rng: &mut Rng) -> String {
 }
 
 #[test]
-fn only_large_values_are_not_read_and_only_after_the_upgrade() {
-    for (bytes, version, is_read) in [
-        (LARGE_VALUE_BYTES - 1, CLUSTER_VERSION, true),
-        (LARGE_VALUE_BYTES, CLUSTER_VERSION, false),
-        (1 << 20, CLUSTER_VERSION, false),
-        (1 << 20, 9, true),
+fn only_large_values_are_not_read() {
+    for (bytes, is_read) in [
+        (LARGE_VALUE_BYTES - 1, true),
+        (LARGE_VALUE_BYTES, false),
+        (1 << 20, false),
     ] {
         for (partition, options) in [(HTTP, ""), (SIZED, ""), (SIZED, " EX 100")] {
             let set = |region: &mut Region, now, letter: &str| {
@@ -52,17 +49,14 @@ fn only_large_values_are_not_read_and_only_after_the_upgrade() {
                 }
             };
 
-            let mut region = Region::with_version(partition, "us-east", Sizes::DEFAULT, version);
+            let mut region = Region::of(partition, "us-east", Sizes::DEFAULT);
             set(&mut region, NOW, "a");
             region.restart();
             region.cost.take();
             set(&mut region, NOW + 1_000, "b");
 
             let has_old = region.cost.take().largest_read >= bytes;
-            assert_eq!(
-                has_old, is_read,
-                "{bytes}, {version}, {partition:?}{options}"
-            );
+            assert_eq!(has_old, is_read, "{bytes}, {partition:?}{options}");
             region.audited_size();
         }
     }
@@ -263,7 +257,7 @@ fn merges_do_the_same_on_a_replica_without_summaries() {
             };
             if rng.bool() {
                 let page = region.next_batch(other);
-                let merge = Command::Merge { page, rules };
+                let merge = receive(page, rules);
                 let mut plain = region.replica(Sizes::DEFAULT);
 
                 assert_eq!(region.apply(&merge), plain.apply(&merge));

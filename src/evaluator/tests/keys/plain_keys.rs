@@ -9,7 +9,7 @@ use sterna_core::state::{
     ScanQuery, ScannedSlices, feed_with_cursor, key_names,
 };
 use sterna_core::{
-    CLUSTER_VERSION, ColumnFamily, CursorQuery, Element, Eviction, FeedAnswer, FeedCursor,
+    CLUSTER_VERSION, ColumnFamily, Command, CursorQuery, Element, Eviction, FeedAnswer, FeedCursor,
     FeedExpiry, FeedPosition, FeedQuery, KeyShape, Order, Read, Span, StoreError, Token,
     VersionVector, Visit, Wall,
 };
@@ -156,6 +156,14 @@ fn compare_string(records: &Records<'_>, key: &Bytes, time: KeyTime) -> bool {
     true
 }
 
+fn draw(rng: &mut Rng) -> String {
+    // A value is in its head, or has a row of its own.
+    let value = "v".repeat(rng.choice([1, 900, 1_100]).unwrap());
+    let key = format!(" {}", rng.choice(KEYS).unwrap());
+    let command = rng.choice(COMMANDS).unwrap().replacen(" K", &key, 1);
+    command.replace('V', &value)
+}
+
 #[test]
 fn the_short_path_finds_what_the_general_path_finds() {
     let (mut plain, mut others) = (0, 0);
@@ -175,6 +183,16 @@ fn the_short_path_finds_what_the_general_path_finds() {
             region
         });
 
+        // Records of the old version stay after the upgrade. No region sends anything before it.
+        for region in [&mut a, &mut b].into_iter().filter(|_| version == 8) {
+            for now in NOW..NOW + 20 {
+                region.run(now, &draw(&mut rng));
+            }
+            region.apply(&Command::Raise {
+                cluster_version: CLUSTER_VERSION,
+            });
+        }
+
         for now in (1..=80).map(|step| NOW + step * 1_000) {
             let (region, other) = if rng.bool() {
                 (&mut a, &b)
@@ -187,11 +205,7 @@ fn the_short_path_finds_what_the_general_path_finds() {
                 _ => {}
             }
 
-            // A value is in its head, or has a row of its own.
-            let value = "v".repeat(rng.choice([1, 900, 1_100]).unwrap());
-            let key = format!(" {}", rng.choice(KEYS).unwrap());
-            let command = rng.choice(COMMANDS).unwrap().replacen(" K", &key, 1);
-            region.run(now, &command.replace('V', &value));
+            region.run(now, &draw(&mut rng));
 
             let now = now + rng.u64(..6) * 1_000;
             let time = KeyTime {
@@ -230,8 +244,7 @@ fn the_feed_looks_up_nothing_but_the_expiry_of_a_plain_key() {
 
     for (options, lookups) in [("", 0), (" EX 100", 1)] {
         let searches = [0, COUNT].map(|keys| {
-            let mut region =
-                Region::with_version(SIZED, "us-east", Sizes::DEFAULT, CLUSTER_VERSION);
+            let mut region = Region::of(SIZED, "us-east", Sizes::DEFAULT);
             for key in 0..keys {
                 region.run(NOW, &format!("SET {key} {}{options}", "v".repeat(2_000)));
             }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{CommandBatch, Task};
+use sterna_core::evaluation::CommandBatch;
 use sterna_core::state::LiveSize;
 use sterna_evaluator::Sizes;
 
@@ -226,11 +226,6 @@ fn run(seed: u64) {
             (&mut a, &b)
         } else {
             (&mut b, &a)
-        };
-        region.form = if rng.u8(..4) == 0 {
-            Task::Legacy
-        } else {
-            Task::commands
         };
         let batch = draw(&mut rng, &kinds);
         for attempt in 0.. {

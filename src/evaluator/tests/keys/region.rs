@@ -12,13 +12,14 @@ use sterna_core::evaluation::{
 };
 use sterna_core::node::{Applier, Harm, RecentClaims, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{
-    Collision, Inspection, KeyTime, LiveSize, Records, Sweepable, audit, feed, feed_with_cursor,
-    inspect,
+    Collision, Inbound, Inspection, KeyTime, LiveSize, Records, StagingLimits, StagingMode,
+    Sweepable, audit, feed, feed_with_cursor, inspect,
 };
 use sterna_core::{
-    CLUSTER_VERSION, Command, CursorQuery, Eviction, FeedAnswer, FeedCursor, FeedExpiry,
-    FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery, PartitionId, RecordKey,
-    RegionId, Reply, Rules, StateMachine, Time, Timestamp, Token, Wall,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, ColumnFamily, Command, CursorQuery, Eviction, FeedAnswer,
+    FeedCursor, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery,
+    PartitionId, RecordKey, RegionId, Reply, Rules, StateMachine, Time, Timestamp, Token, Wall,
+    Write, WriteOp,
 };
 use sterna_evaluator::{Evaluator, Sizes, change_record_of, commands_of};
 use sterna_wire::change_record::ChangeRecord;
@@ -72,8 +73,6 @@ pub(crate) struct Region {
     pub(crate) eviction: Eviction,
     /// The keyspace's `ordered_lists`.
     pub(crate) has_ordered_lists: bool,
-    /// The cluster version by which commands are evaluated.
-    pub(crate) cluster_version: u16,
     /// The limit of a statement's change.
     pub(crate) effects_bytes_max: usize,
 }
@@ -94,10 +93,11 @@ impl Region {
         })
     }
 
-    fn of(partition: PartitionId, name: &str, sizes: Sizes) -> Self {
+    pub(crate) fn of(partition: PartitionId, name: &str, sizes: Sizes) -> Self {
         Self::with_version(partition, name, sizes, CLUSTER_VERSION)
     }
 
+    /// At version 8, which no node runs any more, the region stores old records for a test of their readers.
     pub(crate) fn with_version(
         partition: PartitionId,
         name: &str,
@@ -114,7 +114,6 @@ impl Region {
         region.apply(&Command::Incarnations(all.into()));
         region.apply(&Command::Raise { cluster_version });
         region.machine.begin_summaries(&mut region.store);
-        region.cluster_version = cluster_version;
         region
     }
 
@@ -138,7 +137,6 @@ impl Region {
             form: Task::commands,
             eviction: Eviction::Never,
             has_ordered_lists: false,
-            cluster_version: CLUSTER_VERSION,
             effects_bytes_max: sterna_core::evaluation::EFFECTS_BYTES_MAX,
         }
     }
@@ -156,19 +154,20 @@ impl Region {
         Records::open(self.partition, &self.store).unwrap()
     }
 
-    /// A replica that has got a snapshot of this one, and so has no head rows yet.
+    /// A replica with plain rows, as an earlier release has written them. It has no head rows yet.
     pub(crate) fn replica(&self, sizes: Sizes) -> Self {
-        let all = snapshot_chunk(
-            self.partition,
-            1,
-            SnapshotCursor::default(),
-            usize::MAX,
-            &self.store,
-        );
-        let (install, mut store) = (
-            StoreOp::Install(self.partition, all.unwrap().0),
-            Memory::default(),
-        );
+        let start = SnapshotCursor::WITH_HEADS;
+        let (mut items, _) =
+            snapshot_chunk(self.partition, 1, start, usize::MAX, &self.records()).unwrap();
+
+        // The rows before the first record say that the sender has heads.
+        let first_record = items
+            .iter()
+            .position(|(space, ..)| *space == ColumnFamily::Records as u8);
+        items.drain(..first_record.unwrap_or(0));
+
+        let install = StoreOp::Install(self.partition, items);
+        let mut store = Memory::default();
         let (mut applier, _) = Applier::open(1, &[], &store).unwrap();
         applier.stage(vec![install], &mut store).unwrap();
         Self {
@@ -271,7 +270,7 @@ impl Region {
     /// Takes over another region's copy of a record, or its absence.
     pub(crate) fn repair_record(&mut self, other: &Self, key: RecordKey) -> Reply {
         let state = other.machine.state();
-        let mut outgoing = sterna_core::state::Outgoing::new(self.partition, state.cluster_version);
+        let mut outgoing = sterna_core::state::Outgoing::of(self.partition);
         outgoing.read(key, &other.records()).unwrap();
 
         self.apply(&Command::Repair {
@@ -284,7 +283,7 @@ impl Region {
     /// Merges only the last change of another region.
     pub(crate) fn merge_last_change(&mut self, other: &Self) -> Reply {
         let page = other.last_change();
-        self.apply(&Command::Merge { page, rules: RULES })
+        self.apply(&receive(page, RULES))
     }
 
     /// Takes over only the records of another region's last change, as anti-entropy may do at first.
@@ -357,7 +356,11 @@ impl Region {
         let round = EvalRound {
             region: self.origin.region,
             tasks: batches.iter().cloned().map(self.form).collect(),
-            cluster_version: self.cluster_version,
+            cluster_version: self
+                .machine
+                .state()
+                .cluster_version
+                .max(CLUSTER_VERSION_MIN),
             time: KeyTime {
                 now: Wall(now),
                 closed: Wall(0),
@@ -403,10 +406,15 @@ impl Region {
                 micros: now,
                 logical: 0,
             };
+            let mut writes = std::mem::take(&mut evaluation.writes);
+            if self.machine.state().cluster_version == 8 {
+                writes = writes.into_iter().map(as_of_version_8).collect();
+            }
+
             self.apply(&Command::Write {
                 clock,
                 rules: RULES,
-                writes: std::mem::take(&mut evaluation.writes),
+                writes,
             });
         }
         evaluation
@@ -425,13 +433,10 @@ impl Region {
             Some(Evaluated::Deferred(_)) => return None,
             other => panic!("{batch:?}: {other:?}"),
         };
-        match outcome {
-            TaskOutcome::Replies(replies) => Some((replies.len(), encode_all(&replies, 2))),
-            TaskOutcome::Resp(replies) => Some((batch.statements.len(), replies)),
-            other @ (TaskOutcome::SendAgain | TaskOutcome::Key(..) | TaskOutcome::Table(_)) => {
-                panic!("{other:?}")
-            }
-        }
+        let TaskOutcome::Replies(replies) = outcome else {
+            panic!("{outcome:?}");
+        };
+        Some((replies.len(), encode_all(&replies, 2)))
     }
 
     /// Returns the replies to all statements of a command batch.
@@ -520,7 +525,13 @@ impl Region {
 
     fn merge_next_batch(&mut self, other: &Self) -> Vec<Collision> {
         let page = self.next_batch(other);
-        let merged = self.apply(&Command::Merge { page, rules: RULES });
+        let merged = self.apply(&receive(page, RULES));
+        if merged == Reply::Done {
+            // The batch had nothing new.
+            self.catch_up();
+            return Vec::new();
+        }
+
         let Reply::Merged {
             changed,
             collisions,
@@ -535,6 +546,30 @@ impl Region {
         }
         collisions
     }
+}
+
+/// The command that merges a batch of another region at once.
+pub(crate) fn receive(batch: sterna_core::ReplicationBatch, rules: Rules) -> Command {
+    Command::Receive {
+        inbound: Inbound::Changes(batch, Vec::new()),
+        rules,
+        limits: StagingLimits {
+            mode: StagingMode::default(),
+            step_bytes: u64::MAX,
+            outline_bytes_min: usize::MAX,
+        },
+    }
+}
+
+/// The write that a leader of cluster version 8 would have logged. It stores a deadline as a single record instead of siblings.
+fn as_of_version_8(write: Write) -> Write {
+    let WriteOp::CausalUpdate(mut update, life) = write.op else {
+        return write;
+    };
+
+    let trimmed = std::mem::take(&mut update.trimmed);
+    let op = WriteOp::LifecycleUpdate(update, life, trimmed);
+    Write { op, ..write }
 }
 
 pub(crate) fn words(command: &str) -> Vec<Bytes> {

@@ -1,10 +1,9 @@
 //! `XGROUP SETID` beside other starts of the same group.
 
-use sterna_core::Wall;
-use sterna_evaluator::{Sizes, commands_of};
+use sterna_evaluator::Sizes;
 
 use crate::large::NOW;
-use crate::region::{Region, Regions, SIZED, pipeline};
+use crate::region::{Region, Regions, SIZED};
 
 const CREATE: &str = "XGROUP CREATE k g $";
 const CREATE_AT_0: &str = "XGROUP CREATE k g 0";
@@ -14,9 +13,8 @@ const REWIND: &str = "XGROUP SETID k g 0";
 const READ: &str = "XREADGROUP GROUP g c STREAMS k >";
 
 /// Runs what both regions have, and then the concurrent commands of each.
-fn race(cluster_version: u16, [before, first, second]: [&[&str]; 3]) -> Regions {
-    let [mut a, mut b] = ["us-east", "eu-west"]
-        .map(|name| Region::with_version(SIZED, name, Sizes::DEFAULT, cluster_version));
+fn race([before, first, second]: [&[&str]; 3]) -> Regions {
+    let [mut a, mut b] = ["us-east", "eu-west"].map(|name| Region::of(SIZED, name, Sizes::DEFAULT));
     let mut now = NOW;
     let mut run = |region: &mut Region, commands: &[&str]| {
         for command in commands {
@@ -45,7 +43,7 @@ fn a_rewind_delivers_the_entries_once_more() {
         [&[], &[CREATE], &[CREATE, REWIND]],
     ];
     for history in histories {
-        let Regions { mut a, mut b, now } = race(9, history);
+        let Regions { mut a, mut b, now } = race(history);
         for region in [&mut b.copy(), &mut b.restored(now), &mut a] {
             assert_eq!(region.run(now, READ), "k 1-0 f x", "{history:?}");
         }
@@ -58,19 +56,25 @@ fn a_rewind_delivers_the_entries_once_more() {
 
 #[test]
 fn a_later_creation_is_no_rewind() {
-    let Regions { mut b, now, .. } = race(9, [&[], &[CREATE], &[CREATE_AT_0]]);
+    let Regions { mut b, now, .. } = race([&[], &[CREATE], &[CREATE_AT_0]]);
     assert_eq!(b.run(now, READ), "(nil)");
 }
 
+/// Up to cluster version 8, `SETID` stored a start like that of a creation, and up to version 7 without a generation.
 #[test]
-fn an_upgrade_does_not_rewind_a_group() {
-    let Regions { b, now, .. } = race(8, [&[CREATE], &[SKIP], &[REWIND]]);
-    assert_eq!(b.copy().run(now, READ), "(nil)");
+fn an_old_start_does_not_rewind_a_group() {
+    for generation in ["", "/5"] {
+        let start = |time: u8, id: &str| {
+            format!("PLACE k GROUP g start/{time}/{time}{generation} last {id} floor {id} read -1")
+        };
+        let Regions { b, now, .. } = race([&[], &[&start(1, "1-0")], &[&start(2, "0-0")]]);
+        assert_eq!(b.copy().run(now, READ), "(nil)");
+    }
 }
 
 #[test]
 fn a_start_keeps_its_stored_form() {
-    let Regions { mut b, now, .. } = race(9, [&[CREATE], &[], &[]]);
+    let Regions { mut b, now, .. } = race([&[CREATE], &[], &[]]);
     b.run(now, REWIND);
 
     let elements = b.inspect(now, "k").elements.into_iter();
@@ -104,7 +108,7 @@ fn the_group_that_counts_keeps_its_pending_entries() {
         ([&[], &[CREATE_AT_0, READ, SKIP], &[CREATE, SKIP]], 1),
     ];
     for (history, id) in histories {
-        let Regions { a, b, now } = race(9, history);
+        let Regions { a, b, now } = race(history);
         for mut region in [b.copy(), b.restored(now), a, b] {
             let pending = region.run(now, "XPENDING k g");
             assert_eq!(pending, format!("1 {id}-0 {id}-0 c 1"), "{history:?}");
@@ -114,15 +118,4 @@ fn the_group_that_counts_keeps_its_pending_entries() {
             assert!(region.run(now, READ).starts_with("k 1-0"));
         }
     }
-}
-
-#[test]
-fn a_restore_at_cluster_version_8_keeps_the_id_that_was_set() {
-    let Regions { b, now, .. } = race(9, [&[CREATE_AT_0, SKIP], &[], &[]]);
-    let lines = b.scan(now, 3).0.into_iter();
-    let commands = lines.flat_map(|line| commands_of(&line, Wall(now)).unwrap());
-
-    let mut restored = Region::with_version(SIZED, "us-east", Sizes::DEFAULT, 8);
-    restored.finish(now, &pipeline(commands));
-    assert_eq!(restored.run(now, READ), "(nil)");
 }

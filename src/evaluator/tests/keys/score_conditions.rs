@@ -139,12 +139,16 @@ fn a_large_removal_goes_by_the_high_score() {
     }
 }
 
+/// Up to cluster version 8, `GT` stored what a plain `ZADD` stores.
 #[test]
-fn a_region_of_cluster_version_8_reads_conditions_but_writes_none() {
-    for (first, second, score) in [(8, 8, "5"), (9, 8, "5"), (8, 9, "900")] {
-        let a = Region::with_version(SIZED, "us-east", Sizes::DEFAULT, first);
-        let b = Region::with_version(SIZED, "eu-west", Sizes::DEFAULT, second);
-        let Regions { a, b, .. } = high_score(Regions { a, b, now: NOW }, "m");
+fn the_condition_of_the_later_score_decides() {
+    for (first, second, score) in [("", "", "5"), (" GT", "", "5"), ("", " GT", "900")] {
+        let mut regions = Regions::of(SIZED, Sizes::DEFAULT);
+        regions.a.run(NOW - 1_000, &format!("ZADD k{first} 900 m"));
+        regions.b.run(NOW, &format!("ZADD k{second} 5 m"));
+        regions.exchange();
+
+        let Regions { a, b, .. } = regions;
         assert_eq!([a, b].map(|mut it| it.run(NOW, "ZSCORE k m")), [score; 2]);
     }
 }

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 use sterna_core::evaluation::CommandBatch;
-use sterna_core::{CLUSTER_VERSION, Element, Eviction, RecordKey};
+use sterna_core::{Element, Eviction, RecordKey};
 use sterna_evaluator::Sizes;
 
 use crate::large::{NOW, fill};
@@ -22,9 +22,8 @@ fn replies_and_atomicity(region: &mut Region, batch: &CommandBatch) -> (String, 
 }
 
 /// A region with the sorted set `z`, whose members have 1 KiB.
-fn wide_members(count: usize, cluster_version: u16) -> Region {
+fn wide_members(count: usize) -> Region {
     let mut region = Region::new("us-east", Sizes::DEFAULT);
-    region.cluster_version = cluster_version;
     fill(
         &mut region,
         "ZADD z",
@@ -35,35 +34,31 @@ fn wide_members(count: usize, cluster_version: u16) -> Region {
 }
 
 #[test]
-fn a_transaction_or_script_removes_14_000_wide_members_at_once_at_each_cluster_version() {
+fn a_transaction_or_script_removes_14_000_wide_members_at_once() {
     let script =
         "return{redis.call('zadd','z',1e6,'new'),redis.call('zremrangebyscore','z',0,1e5)}";
-    for cluster_version in 7..=CLUSTER_VERSION {
-        for whole in [
-            exec("ZADD z 1e6 new;ZREMRANGEBYSCORE z 0 1e5"),
-            batch(0, &format!("EVAL {script} 0")),
-        ] {
-            let mut region = wide_members(14_000, cluster_version);
-            assert_eq!(
-                replies_and_atomicity(&mut region, &whole),
-                ("1 14000".to_owned(), true)
-            );
-            assert_eq!(region.copy().run(NOW, "ZRANGE z 0 -1"), "new");
-        }
+    for whole in [
+        exec("ZADD z 1e6 new;ZREMRANGEBYSCORE z 0 1e5"),
+        batch(0, &format!("EVAL {script} 0")),
+    ] {
+        let mut region = wide_members(14_000);
+        assert_eq!(
+            replies_and_atomicity(&mut region, &whole),
+            ("1 14000".to_owned(), true)
+        );
+        assert_eq!(region.copy().run(NOW, "ZRANGE z 0 -1"), "new");
     }
 }
 
 #[test]
-fn a_larger_transaction_is_one_record_or_takes_slices_at_cluster_version_7() {
-    for (cluster_version, is_atomic) in [(7, false), (CLUSTER_VERSION, true)] {
-        let mut region = wide_members(22_000, cluster_version);
-        let whole = exec("ZREMRANGEBYRANK z 0 16999;ZADD z 5 new");
-        assert_eq!(
-            replies_and_atomicity(&mut region, &whole),
-            ("17000 1".to_owned(), is_atomic)
-        );
-        assert_eq!(region.copy().run(NOW, "ZCARD z"), "5001");
-    }
+fn a_larger_transaction_is_one_record() {
+    let mut region = wide_members(22_000);
+    let whole = exec("ZREMRANGEBYRANK z 0 16999;ZADD z 5 new");
+    assert_eq!(
+        replies_and_atomicity(&mut region, &whole),
+        ("17000 1".to_owned(), true)
+    );
+    assert_eq!(region.copy().run(NOW, "ZCARD z"), "5001");
 }
 
 #[test]

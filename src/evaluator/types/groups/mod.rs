@@ -1,4 +1,4 @@
-//! The consumer groups of a stream. Since cluster version 7.
+//! The consumer groups of a stream.
 //!
 //! Entries of another region may arrive after entries with greater ids were delivered. But those of each region arrive in order. So a
 //! group remembers the last delivered id *of each region*, and skips nothing. Each region notes what it delivers in a record of its own,

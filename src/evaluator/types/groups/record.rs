@@ -51,7 +51,7 @@ pub(crate) struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Start {
     pub(crate) progress: Progress,
-    /// Whether it is from `SETID`. Since cluster version 9.
+    /// Whether it is from `SETID`.
     pub(crate) is_set: bool,
 }
 
