@@ -74,7 +74,7 @@ pub struct Description {
     /// The attribute that says when an item expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_to_live: Option<String>,
-    /// What the records of its stream have, if that is enabled. Since cluster version 9.
+    /// What the records of its stream have, if that is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamView>,
     /// The tags.
@@ -95,7 +95,7 @@ impl Description {
         self.key.attributes().chain(indexes)
     }
 
-    /// Whether the table needs [`Feature::MultiAttributeKeys`](sterna_core::Feature::MultiAttributeKeys).
+    /// Whether an index has several attributes in its partition key or sort key.
     pub fn has_multi_attribute_keys(&self) -> bool {
         self.indexes.iter().any(|it| it.key.is_multi_attribute())
     }
@@ -283,9 +283,7 @@ impl From<KeySchema> for IndexKeySchema {
     }
 }
 
-/// Writes a single attribute as an object, as all releases do, and several as a list.
-///
-/// Releases before cluster version 11 fail to read that list. They would skip a further member instead, and restore another index.
+/// Writes a single attribute as an object, and several as a list. Stored descriptions are compared by their bytes, so both forms stay.
 fn serialize_part<S: Serializer>(part: &[Attribute], to: S) -> Result<S::Ok, S::Error> {
     match part {
         [only] => only.serialize(to),
@@ -404,9 +402,8 @@ mod tests {
     const B: &str = r#"{"name":"b","type":"N"}"#;
     const C: &str = r#"{"name":"c","type":"B"}"#;
 
-    /// Earlier releases read the key of an index as a [`KeySchema`].
     #[test]
-    fn earlier_releases_read_the_key_of_an_index_exactly_or_not_at_all() {
+    fn the_key_of_an_index_keeps_its_stored_form() {
         for (text, is_multi_attribute) in [
             (format!(r#"{{"partition":{A}}}"#), false),
             (format!(r#"{{"partition":{A},"sort":{B}}}"#), false),
@@ -417,10 +414,6 @@ mod tests {
             let key: IndexKeySchema = serde_json::from_str(&text).unwrap();
             assert_eq!(key.is_multi_attribute(), is_multi_attribute, "{text}");
             assert_eq!(serde_json::to_string(&key).unwrap(), text);
-
-            let earlier = serde_json::from_str::<KeySchema>(&text).ok();
-            let expected = (!is_multi_attribute).then_some(key);
-            assert_eq!(earlier.map(IndexKeySchema::from), expected, "{text}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! Evaluates the command batches of Redis clients.
 
 use bytes::Bytes;
+use sterna_core::Operation;
 use sterna_core::evaluation::{Access, CommandBatch, Reply, Task};
-use sterna_core::{Feature, Operation};
 use sterna_dispatch::replies_of;
 use sterna_placement::{Keyspace, Permission};
 
@@ -35,7 +35,6 @@ impl<N: NodeHandle> Api<N> {
             let message = match name {
                 Some(name) if self.topology.keyspace_named(name).is_none() => format!("keyspace `{name}` was dropped"),
                 Some(name) => format!("the token is for keyspace `{name}`, which is not for Redis clients"),
-                None if !self.supports(Feature::Redis) => "the cluster has no keyspace for Redis clients, and its cluster version allows none: type `sterna upgrade finish`".to_owned(),
                 None => "the cluster has no keyspace for Redis clients: type `sterna keyspace create NAME --redis`".to_owned(),
             };
             self.unless_behind(Error::new(ErrorKind::NoKeyspace, message))
@@ -49,15 +48,11 @@ impl<N: NodeHandle> Api<N> {
         batch: CommandBatch,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Reply>, Error> {
-        let operation = if self.supports(Feature::Tasks) {
-            Operation::Task(partition, Box::new(Task::commands(batch)))
-        } else {
-            Operation::Evaluate(Box::new(batch))
-        };
+        let operation = Operation::Task(partition, Box::new(Task::commands(batch)));
         self.replies(operation, request).await
     }
 
-    /// Executes a command batch, given as [`Operation::Task`] or [`Operation::Evaluate`], and returns its replies.
+    /// Executes a command batch, given as [`Operation::Task`], and returns its replies.
     pub(crate) async fn replies(
         &self,
         operation: Operation,

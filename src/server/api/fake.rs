@@ -13,8 +13,8 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::Size;
 use sterna_core::{
-    Consistency, Duration, KeyspaceId, KeyspaceKind, Limits, Memory, NodeId, Outcome, PartitionId,
-    RegionId, Request, Time, Unavailable, Wall,
+    CLUSTER_VERSION, Consistency, Duration, KeyspaceId, KeyspaceKind, Limits, Memory, NodeId,
+    Outcome, PartitionId, RegionId, Request, Time, Unavailable, Wall,
 };
 use sterna_evaluator::Evaluator;
 use sterna_net::NetStats;
@@ -69,9 +69,9 @@ struct MemoryNode {
 }
 
 impl MemoryNode {
-    fn new(topology: &Topology, cluster_version: u16) -> Self {
+    fn new(topology: &Topology) -> Self {
         let config = NodeConfig {
-            layout: layout(topology, 0, cluster_version, NodeId::of("us-1")),
+            layout: layout(topology, 0, CLUSTER_VERSION, NodeId::of("us-1")),
             disk: DiskId(1),
             consensus: sterna_consensus::Config::default(),
             // Never wait for another region.
@@ -208,7 +208,7 @@ impl Fake {
         }
 
         let fake = Self::of(topology);
-        *fake.node.lock().unwrap() = MemoryNode::new(&Self::strong().topology, 1);
+        *fake.node.lock().unwrap() = MemoryNode::new(&Self::strong().topology);
         fake
     }
 
@@ -248,14 +248,9 @@ impl Fake {
         Self::of(topology)
     }
 
-    /// Starts again with empty partitions of this cluster version. A raise of the cluster does not reach them.
-    pub(crate) fn reset_partitions(&self, cluster_version: u16) {
-        *self.node.lock().unwrap() = MemoryNode::new(&self.topology, cluster_version);
-    }
-
     fn of(topology: Topology) -> Arc<Self> {
         Arc::new(Self {
-            node: Mutex::new(MemoryNode::new(&topology, 1)),
+            node: Mutex::new(MemoryNode::new(&topology)),
             trackers: Trackers::new(NodeId::of("us-1")),
             topology: Arc::new(topology),
             wall: AtomicU64::new(1_000_000),
@@ -263,9 +258,8 @@ impl Fake {
             client: Mutex::default(),
             calls: Mutex::default(),
             not_ready: Mutex::default(),
-            // An upgrade that is not finished.
             revision: Mutex::new(Arc::new(Revision {
-                cluster_version: 1,
+                cluster_version: CLUSTER_VERSION,
                 ..Revision::first("local.toml", include_str!("../../../regions/local.toml"))
                     .unwrap()
             })),
@@ -379,7 +373,7 @@ impl NodeHandle for Arc<Fake> {
         let peer = NetStats {
             peer: NodeId::of("eu-1"),
             is_connected: true,
-            cluster_version: Some(1),
+            cluster_version: Some(CLUSTER_VERSION),
             sent_bytes: 100,
             received_bytes: 200,
             udp_sent_bytes: 150,
@@ -413,8 +407,7 @@ impl NodeHandle for Arc<Fake> {
     }
 
     async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<PeerAnswer<Bytes>, NoAnswer> {
-        // The peer in `stats` has cluster version 1.
-        Err(NoAnswer::EarlierRelease)
+        Err(NoAnswer::Unreachable)
     }
 
     async fn ask_about(

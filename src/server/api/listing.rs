@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::{
-    Data, Feature, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation, RecordKey, Session,
+    Data, KeyQuery, ListItem, ListPage, ListQuery, Listed, Operation, RecordKey, Session,
 };
 use tokio::time::Instant;
 
@@ -93,10 +93,6 @@ impl<N: NodeHandle> Api<N> {
         };
         if is_other_cursor {
             return Err(Error::bad_cursor());
-        }
-        if !is_plain {
-            let lack = "cannot list by prefix, nor counters, sets and maps";
-            self.require(Feature::ListKeys, lack)?;
         }
         let permit = self.budget_for(request).reserve(PAGE_BYTES_MAX)?;
         let partitions = self.partition_count(request.keyspace);
@@ -191,13 +187,12 @@ impl PartitionPage {
 }
 
 impl ListingQuery {
-    /// Whether every cluster version supports this query.
+    /// Whether the query has no prefix, and is for values or conflicts. Its cursors then name a record instead of a position.
     fn is_plain(&self) -> bool {
         self.prefix.is_empty() && matches!(self.listed, Listed::Values | Listed::Conflicts)
     }
 
-    /// The operation that lists at most `limit` items and about `bytes_max` bytes of a partition. With `is_plain`, it is one that
-    /// every cluster version supports.
+    /// The operation that lists at most `limit` items and about `bytes_max` bytes of a partition.
     fn operation(
         &self,
         cursor: Cursor,

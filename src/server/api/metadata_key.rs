@@ -1,10 +1,9 @@
-//! Keys beside the topology, for what the whole cluster must remember without a change of the topology. Since cluster version 11.
+//! Keys beside the topology, for what the whole cluster must remember without a change of the topology.
 
 use bytes::Bytes;
 use sterna_core::node::METADATA;
 use sterna_core::{
-    Consistency, Data, Duration, Feature, Operation, Outcome, ReadWhat, RegionId, Request, Token,
-    Write,
+    Consistency, Data, Duration, Operation, Outcome, ReadWhat, RegionId, Request, Token, Write,
 };
 use sterna_placement::METADATA_KEY;
 
@@ -41,10 +40,8 @@ impl MetadataKey {
 }
 
 impl<N: NodeHandle> Api<N> {
-    /// Refuses to purge or erase unless all nodes know these keys.
+    /// Refuses to purge or erase while the cluster is new.
     pub(crate) fn require_purges(&self) -> Result<(), Error> {
-        self.require(Feature::Purges, "can neither purge nor erase")?;
-
         // Without an id, the node may still join another cluster. A write beside the topology would keep it from that.
         if self.node.cluster_id().is_none() {
             let message = "nothing happened: the cluster is new, and its nodes have not all met yet: see `sterna status`";

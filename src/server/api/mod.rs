@@ -3,7 +3,7 @@
 //! A protocol finds out who sends a request ([`Caller`]), checks what that caller may do, turns its options into a
 //! [`RequestContext`], and calls a method of [`Api`]. It gets a result, or an [`Error`] with a stable kind and a message.
 //! This module reads no request from a socket, and messages name options as [`OptionNames`] says. It does build Redis commands, to
-//! write change records and to serve HTTP below cluster version 7. [`commands`] has what the Redis commands of clients need.
+//! write change records. [`commands`] has what the Redis commands of clients need.
 
 mod access;
 mod audit;

@@ -69,10 +69,6 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         false
     }
 
-    fn is_inherited(&self) -> bool {
-        false
-    }
-
     fn may_be_behind(&self) -> bool {
         false
     }
@@ -251,10 +247,6 @@ impl NodeHandle for Handle {
 
     fn is_joining(&self) -> bool {
         Self::is_joining(self)
-    }
-
-    fn is_inherited(&self) -> bool {
-        Self::is_inherited(self)
     }
 
     fn may_be_behind(&self) -> bool {

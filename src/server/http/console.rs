@@ -92,7 +92,6 @@ pub(super) async fn search<N: NodeHandle>(
     uri: &Uri,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    http.api.check_inspection_version()?;
     let parameters = ListParameters::parse(&http.api, uri, Listed::Keys, &request)?;
     let (database, pattern) = (parameters.database, &parameters.pattern);
     let page = inspect::search(&http.api, parameters.query, database, pattern, &request);
@@ -117,7 +116,6 @@ pub(super) async fn compare<N: NodeHandle>(
             "database" => database = parse_database(&value, keyspace)?,
             "key" => key = value.into(),
             "offset" => {
-                http.api.check_paging_version()?;
                 let number = String::from_utf8_lossy(&value).parse();
                 offset = number.map_err(|_invalid| bad_query("offset must be 0 to 65535"))?;
             }

@@ -54,7 +54,7 @@ pub struct Options {
     pub connections: Connections,
     /// What web pages may do with a node.
     pub allowed_hosts: AllowedHosts,
-    /// Decides which certificate a client gets if it names no server. `None` keeps what the cluster did before its upgrade.
+    /// Decides which certificate a client gets if it names no server. `None` means [`Sni::Reliable`].
     pub sni: Option<Sni>,
 }
 

@@ -79,8 +79,6 @@ pub(super) struct ClientFilter {
     pub(super) listen_address: Option<String>,
     pub(super) user: Option<String>,
     pub(super) kind: Option<ClientKind>,
-    /// Since cluster version 9. An earlier release would ignore it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) age_min_s: Option<u64>,
 }
 

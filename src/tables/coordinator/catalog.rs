@@ -11,7 +11,7 @@ use sterna_core::tables::{
     Count, Definition, FillRecord, TableData, TableOutcome, TableRead, TableRef, TableTask,
     TableVersion, Ticket,
 };
-use sterna_core::{Feature, RegionId, Span};
+use sterna_core::{RegionId, Span};
 
 use crate::{Description, Error, ErrorKind, Table};
 
@@ -56,17 +56,6 @@ impl Coordinator<'_> {
             }
             Err(cause) => Err(cause),
         }
-    }
-
-    /// Refuses a description whose indexes the nodes of earlier releases could not read, while such nodes may take part.
-    pub fn check_index_keys(&self, description: &Description) -> Result<(), Error> {
-        if !description.has_multi_attribute_keys() || self.supports(Feature::MultiAttributeKeys) {
-            return Ok(());
-        }
-        Err(Error::validation(
-            "This cluster still lets nodes of earlier releases take part, which have no indexes with multi-attribute keys. If there are \
-             none, type `sterna upgrade finish`",
-        ))
     }
 
     /// The table in the own region, if a change would leave it as it is. Fails if `change` refuses that table.
@@ -115,20 +104,9 @@ impl Coordinator<'_> {
                 .then(|| Table::of(present.clone()))
                 .transpose()?;
 
-            let old = table.map(|it| it.description);
-            let had_multi_attribute_keys = old
-                .as_ref()
-                .is_some_and(Description::has_multi_attribute_keys);
-            let wanted = change(old)?;
+            let wanted = change(table.map(|it| it.description))?;
             let next = wanted.to_definition(present.table.clone(), self.attempt.request);
 
-            // An existing stream or index proves the upgrade, even if this node has not heard of it yet.
-            if !had_multi_attribute_keys {
-                self.check_index_keys(&wanted)?;
-            }
-            if next.schema.stream.is_some() && present.schema.stream.is_none() {
-                self.require_streams()?;
-            }
             if !version.is_live() && self.partitions.may_be_stranded() {
                 let message = "Nothing happened: this node has only its topology file, and must reach all regions once, to learn \
                                whether the keyspace has grown. See `sterna status`";

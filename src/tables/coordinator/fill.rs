@@ -18,8 +18,6 @@ use super::{Coordinator, TABLES_MAX, gather, lock};
 impl Coordinator<'_> {
     /// Opens a fill, and ends that of any other restore of this table.
     pub async fn begin_fill(&self, name: &str, description: &Description) -> Result<(), Error> {
-        self.check_index_keys(description)?;
-
         let restore = self.attempt.request;
         let wanted = description.to_definition(Definition::missing(name).table, restore);
         let state = self.decide_fill(FillTask::Begin(wanted)).await?;
@@ -81,7 +79,6 @@ impl Coordinator<'_> {
         let states = Span::prefix(FillRecord::State.prefix().as_bytes());
         let (open, _) = self.tables(0, states, 1).await?;
 
-        // Nodes of earlier releases cannot decode the task, but no fill is open while they take part.
         if !open.is_empty() {
             self.send(OWN_CATALOG, TableTask::Fill(FillTask::Expire))
                 .await?;

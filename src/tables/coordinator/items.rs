@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use sterna_core::KeyspaceKind;
 use sterna_core::tables::{
     Action, ActionResult, Idempotency, ItemKey, Returns, TableData, TableOutcome, TableRead,
     TableRef, TableTask, TokenClaim,
 };
-use sterna_core::{Feature, KeyspaceKind};
 
 use crate::{Error, ErrorKind};
 
@@ -60,7 +60,7 @@ impl Coordinator<'_> {
         token: Option<(u128, u64)>,
     ) -> Result<Vec<ActionResult>, Error> {
         match token {
-            Some(token) if self.partitions.count() > 1 && self.supports(Feature::TokenClaims) => {
+            Some(token) if self.partitions.count() > 1 => {
                 Box::pin(self.write_with_claim(actions, token)).await
             }
             _ => self.write_once(actions, token).await,

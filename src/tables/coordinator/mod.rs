@@ -20,7 +20,7 @@ use sterna_core::tables::{
     Definition, FillId, ItemKey, TableData, TableOutcome, TableRead, TableRef, TableTask,
     partition_of,
 };
-use sterna_core::{Data, Feature, Operation, Outcome, RegionId, Unavailable};
+use sterna_core::{Data, Operation, Outcome, RegionId, Unavailable};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::evaluator::TABLES_MAX;
@@ -178,11 +178,6 @@ impl<'a> Coordinator<'a> {
 
     pub(crate) fn partitions(&self) -> &dyn Partitions {
         self.partitions
-    }
-
-    /// Whether the cluster version has a feature.
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.partitions.cluster_version())
     }
 
     /// The table with this name, perhaps from the cache. After any error, the caller asks [`Coordinator::must_restart`].

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use sterna_core::Order;
 use sterna_core::tables::{
-    ItemKey, RangeQuery, Rest, RowFormat, Rows, TableData, TableRead, item_size, project,
+    ItemKey, RangeQuery, Rest, RowFormat, Rows, TableData, TableRead, item_size,
 };
-use sterna_core::{Feature, Order};
 
 use crate::Error;
 
@@ -174,17 +174,11 @@ impl Coordinator<'_> {
     }
 
     async fn refill(&self, source: &mut Source, freshness: Freshness) -> Result<(), Error> {
-        let read = if self.supports(Feature::TableSizes) {
-            TableRead::Rows(source.query.clone(), source.format.clone())
-        } else {
-            TableRead::Range(source.query.clone())
-        };
+        let read = TableRead::Rows(source.query.clone(), source.format.clone());
 
         let data = self.read(source.partition, &read, freshness).await?;
         if let TableData::Rows(rows) = data {
             source.take(rows);
-        } else if let TableData::Page { rows, is_full } = data {
-            source.take(rows_of_page(rows, is_full, &source.format));
         } else if data == TableData::Backfilling {
             return Err(Error::validation(
                 "Cannot read from backfilling global secondary index: wait until its IndexStatus is ACTIVE",
@@ -193,27 +187,6 @@ impl Coordinator<'_> {
             return Err(wrong_answer());
         }
         Ok(())
-    }
-}
-
-/// At cluster version 8, partitions send whole items.
-fn rows_of_page(mut rows: Vec<(Bytes, Bytes)>, is_full: bool, format: &RowFormat) -> Rows {
-    let read_bytes = rows.iter().map(|(_, item)| item.len()).sum();
-    if let Some(names) = &format.attributes {
-        for (_, item) in &mut rows {
-            *item = project(item, names);
-        }
-    }
-
-    let rest = if is_full {
-        Rest::Unknown
-    } else {
-        Rest::Nothing
-    };
-    Rows {
-        rows,
-        rest,
-        read_bytes,
     }
 }
 

@@ -1,7 +1,6 @@
 //! Finds the streams of the own region and their shards, and reads their records.
 
 use futures_util::FutureExt as _;
-use sterna_core::Feature;
 use sterna_core::tables::{
     Shard, ShardPage, ShardPosition, StreamData, StreamId, StreamRead, TableData, TableRead,
 };
@@ -62,15 +61,6 @@ impl Coordinator<'_> {
         Ok(page)
     }
 
-    pub(super) fn require_streams(&self) -> Result<(), Error> {
-        if self.supports(Feature::TableStreams) {
-            return Ok(());
-        }
-        Err(Error::validation(
-            "This cluster still lets nodes of earlier releases take part, which have no streams. If there are none, type `sterna upgrade finish`",
-        ))
-    }
-
     async fn shards_by_partition(&self, stream: &StreamId) -> Result<Vec<Vec<Shard>>, Error> {
         let read = async |partition| {
             let StreamData::Shards(shards) = self
@@ -91,7 +81,6 @@ impl Coordinator<'_> {
 
     /// A follower could lack the position that another replica has given to the reader.
     async fn read_stream(&self, partition: u16, read: StreamRead) -> Result<StreamData, Error> {
-        self.require_streams()?;
         let TableData::Stream(data) = self
             .ask(
                 (None, partition),

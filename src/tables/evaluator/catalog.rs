@@ -10,7 +10,7 @@ use sterna_core::state::tables;
 use sterna_core::tables::{
     Definition, Effect, FillRecord, LocalKey, TableOutcome, TableVersion, Ticket,
 };
-use sterna_core::{Feature, State, StoreError, Wall};
+use sterna_core::{State, StoreError, Wall};
 
 use super::overlay::{Overlay, encode};
 use super::{TABLES_MAX, fill};
@@ -120,7 +120,7 @@ pub(super) fn drop_table(
     let mut next = wanted.clone();
     next.table.version.revision = TableVersion::DROPPING;
 
-    if wanted.table.version.is_live() && Feature::DeletionLogs.is_in(round.cluster_version) {
+    if wanted.table.version.is_live() {
         log_drop(&wanted.table.name, round, view)?;
     }
     adopt(next, view)

@@ -112,11 +112,9 @@ fn run(
         TableTask::Prepare(transaction, actions) => {
             transaction::prepare(transaction, actions, round, view)
         }
-        TableTask::Decide(transaction, results) => {
-            transaction::decide(transaction, results, round, view)
-        }
+        TableTask::Decide(transaction, results) => transaction::decide(transaction, results, view),
         TableTask::DryRun(actions) => transaction::dry_run(actions, round, view),
-        TableTask::Commit(id) => transaction::commit(*id, round, view),
+        TableTask::Commit(id) => transaction::commit(*id, view),
         TableTask::Abort(id) => transaction::abort(*id, view),
         TableTask::Forget(id) => transaction::forget(*id, view),
         TableTask::FindOverdue => transaction::overdue(round.time.now, view),

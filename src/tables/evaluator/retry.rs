@@ -7,7 +7,7 @@ use sterna_core::state::tables::RESPONSE_MICROS;
 use sterna_core::tables::{
     Action, ActionResult, Definition, Effect, Idempotency, TableOutcome, TokenClaim,
 };
-use sterna_core::{Feature, PartitionId, StoreError, Wall};
+use sterna_core::{PartitionId, StoreError, Wall};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::Table;
@@ -76,7 +76,6 @@ pub(super) fn abridge(
     idempotency: Idempotency,
     outcome: &mut TableOutcome,
     definition: &Definition,
-    round: &EvalRound,
 ) -> Option<Effect> {
     let TableOutcome::Written(results) = outcome else {
         return None;
@@ -86,7 +85,6 @@ pub(super) fn abridge(
     };
     if !result.is_done()
         || result.size() <= SMALL_ITEM_BYTES_MAX
-        || !Feature::BoundedResponses.is_in(round.cluster_version)
         || !Table::of(definition.clone()).is_ok_and(|it| it.description.has_bounded_replies())
     {
         return None;

@@ -10,7 +10,7 @@ use sterna_core::{StoreError, Wall};
 
 use super::overlay::{Overlay, decode_row, encode};
 use super::retry::{remember, remembered};
-use super::write::{are_done, evaluate, redo};
+use super::write::{are_done, evaluate};
 
 /// Leaders recover a transaction that is open for this long. Safety does not depend on it.
 const OVERDUE_MICROS: u64 = 5_000_000;
@@ -125,7 +125,6 @@ pub(super) fn dry_run(
 pub(super) fn decide(
     transaction: &Transaction,
     results: &[ActionResult],
-    round: &EvalRound,
     view: &mut Overlay<'_>,
 ) -> Result<TableOutcome, StoreError> {
     let Transaction {
@@ -140,7 +139,7 @@ pub(super) fn decide(
         Some(Share::Committed(_)) => return Ok(TableOutcome::Committed(id, results.to_vec())),
         Some(Share::Prepared(intents)) if are_done(results) => {
             let mut effects = intents.apply(view)?;
-            effects.extend(redo(Some(id), round));
+            effects.push(Effect::Redo(Some(id)));
             effects.push(Share::Committed(transaction.clone()).save(id));
             (TableOutcome::Committed(id, results.to_vec()), effects)
         }
@@ -157,14 +156,13 @@ pub(super) fn decide(
 
 pub(super) fn commit(
     id: TransactionId,
-    round: &EvalRound,
     view: &mut Overlay<'_>,
 ) -> Result<TableOutcome, StoreError> {
     if let Some(Share::Prepared(intents)) = Share::load(id, view)? {
         let has_writes = !intents.writes.is_empty();
         let mut effects = intents.apply(view)?;
         if has_writes {
-            effects.extend(redo(Some(id), round));
+            effects.push(Effect::Redo(Some(id)));
         }
         view.commit(effects);
     }

@@ -1,10 +1,8 @@
 //! Evaluates the actions of a write.
 
+use sterna_core::StoreError;
 use sterna_core::evaluation::EvalRound;
-use sterna_core::tables::{
-    Action, ActionResult, Definition, Effect, Idempotency, TableOutcome, TransactionId,
-};
-use sterna_core::{Feature, StoreError};
+use sterna_core::tables::{Action, ActionResult, Definition, Effect, Idempotency, TableOutcome};
 
 use super::overlay::Overlay;
 use super::retry::{abridge, remember, remembered, unabridge};
@@ -30,26 +28,19 @@ pub(super) fn at_once(
     // A transaction over several partitions may build on this one. Batches have no idempotency key, and need not stay whole.
     let is_only_partition = matches!(view.partition.own_place(), Some((_, 1)));
     if effects.len() > 1 && idempotency.is_some() && !is_only_partition {
-        effects.extend(redo(None, round));
+        effects.push(Effect::Redo(None));
     }
 
     if let Some(idempotency) = idempotency {
         let mut kept = outcome.clone();
         if let [action] = actions {
             let definition = view.definition(&action.table.name)?;
-            effects.extend(abridge(idempotency, &mut kept, &definition, round));
+            effects.extend(abridge(idempotency, &mut kept, &definition));
         }
         effects.extend(remember(idempotency, &kept));
     }
     view.commit(effects);
     Ok(outcome)
-}
-
-/// The effect that adds a share of a transaction to the redo log, if the partition has one.
-pub(super) fn redo(id: Option<TransactionId>, round: &EvalRound) -> Option<Effect> {
-    Feature::RedoLog
-        .is_in(round.cluster_version)
-        .then_some(Effect::Redo(id))
 }
 
 /// Evaluates actions. They have effects only if all are possible.

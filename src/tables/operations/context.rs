@@ -29,8 +29,6 @@ pub struct Call<'a> {
     pub region: &'a str,
     /// The region for which the client has signed the request. It may be any text.
     pub client_region: &'a str,
-    /// Whether the client is `sterna-client`, and not one for DynamoDB.
-    pub is_sterna_client: bool,
     /// Identifies the client. Different callers may use the same `ClientRequestToken`.
     pub caller: &'a str,
 }

@@ -91,9 +91,8 @@ pub(super) async fn delete(context: &mut Context<'_>) -> Result<Response, Error>
     let name = context.table_name(&request)?;
     let regions = Regions::of(context);
 
-    // A restore drops whole tables, and says so in this parameter. That of 0.4.0 lacks it, so we go by its client.
-    let all_regions = optional(&request, ALL_REGIONS, boolean)?;
-    let is_everywhere = all_regions.unwrap_or(context.call.is_sterna_client);
+    // A restore drops whole tables, and says so in this parameter.
+    let is_everywhere = optional(&request, ALL_REGIONS, boolean)?.unwrap_or(false);
 
     let is_wanted = |table: &Table| {
         if !is_everywhere && regions.is_deleted(&table.description) {

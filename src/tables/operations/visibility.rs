@@ -79,11 +79,10 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// The commands of `sterna` mean all regions. Those of earlier releases do not always say so, so we also go by their client.
+    /// Whether the call has [`ALL_REGIONS`], as those of the commands of `sterna` do.
     fn means_all_regions(&self) -> bool {
         let request = parse(self.call.body).unwrap_or_default();
-        let parameter = request.get(ALL_REGIONS).and_then(Json::as_bool);
-        parameter.unwrap_or(self.call.is_sterna_client)
+        request.get(ALL_REGIONS).and_then(Json::as_bool) == Some(true)
     }
 
     /// The replica may have been added again. No partition would tell us so, because a refused call reaches none.

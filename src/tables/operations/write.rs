@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
 use sterna_core::tables::{Action, ActionKind, ActionResult, Extras, Returns, item_size};
 use sterna_wire::change_record::Json as JsonText;
 use sterna_wire::{RawJson, json_tree};
@@ -376,8 +375,7 @@ pub(super) async fn action(
         Verb::Delete => ActionKind::Delete,
         Verb::Check => ActionKind::Check,
     };
-    let is_metered = capacity.is_wanted() && context.coordinator.supports(Feature::TableSizes);
-    let extras = match (on_failure == Some("ALL_OLD"), is_metered) {
+    let extras = match (on_failure == Some("ALL_OLD"), capacity.is_wanted()) {
         (false, false) => Extras::None,
         (true, false) => Extras::ItemOnFailure,
         (false, true) => Extras::Capacity,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::evaluation::{KeyCount, Reply};
-use sterna_core::{Consistency, Feature, Token};
+use sterna_core::{Consistency, Token};
 use sterna_dispatch::leaderless_timeout;
 use sterna_evaluator::{is_allowed, parse_integer};
 use tokio::time::Instant;
@@ -75,12 +75,7 @@ pub(crate) struct KeyPager<'a, N, S> {
 
 impl KeysCommand {
     /// `None` for other commands, and for invalid or forbidden ones, which a leader refuses. `name` is lowercase.
-    pub(crate) fn of<N: NodeHandle>(
-        name: &[u8],
-        command: &[Bytes],
-        caller: &Caller,
-        api: &Api<N>,
-    ) -> Option<Self> {
+    pub(crate) fn of(name: &[u8], command: &[Bytes], caller: &Caller) -> Option<Self> {
         let may = |command: &[Bytes]| is_allowed(&caller.command_access(), command);
         match (name, command.get(1..)?) {
             (b"keys", [pattern]) if may(command) => Some(Self::Keys(pattern.clone())),
@@ -89,15 +84,15 @@ impl KeysCommand {
                 Some(Self::Scan(cursor, options.to_vec()))
             }
             (b"randomkey", []) if may(command) => Some(Self::RandomKey),
-            (b"dbsize", []) if can_count(caller, api) => Some(Self::DbSize),
+            (b"dbsize", []) if can_count(caller) => Some(Self::DbSize),
             _ => None,
         }
     }
 }
 
-/// Whether [`KeyPager::count`] works in this cluster, and for this caller.
-pub(crate) fn can_count<N: NodeHandle>(caller: &Caller, api: &Api<N>) -> bool {
-    api.supports(Feature::Tasks) && is_allowed(&caller.command_access(), &["dbsize".into()])
+/// Whether a caller may use [`KeyPager::count`].
+pub(crate) fn can_count(caller: &Caller) -> bool {
+    is_allowed(&caller.command_access(), &["dbsize".into()])
 }
 
 impl<N: NodeHandle, S: PageSource<N>> KeyPager<'_, N, S> {

@@ -1,9 +1,7 @@
 //! The list of all erasures, from which backups learn what a restore must leave out.
 
 use bytes::Bytes;
-use sterna_core::{
-    Data, Element, Feature, FieldValue, MembersPage, Outcome, ReadWhat, Write, WriteOp,
-};
+use sterna_core::{Data, Element, FieldValue, MembersPage, Outcome, ReadWhat, Write, WriteOp};
 use sterna_placement::Keyspace;
 use sterna_wire::erasure::{Erasure, Erasures};
 
@@ -75,9 +73,6 @@ impl<N: NodeHandle> Api<N> {
             next: None,
             total: 0,
         };
-        if !self.supports(Feature::Purges) {
-            return Ok(erasures);
-        }
 
         let is_wanted = |name: &str| {
             keyspace.is_none_or(|it| it == name)

@@ -226,9 +226,6 @@ impl<N: NodeHandle> Api<N> {
     /// The latest flushes and deleted tables of all keyspaces that this region stores. It checks no permissions.
     pub(crate) async fn recent_deletions(&self) -> RecentDeletions {
         let mut recent = RecentDeletions::default();
-        if !self.supports(Feature::DeletionLogs) {
-            return recent;
-        }
 
         let mut reads = Vec::new();
         for keyspace in &self.topology.keyspaces {

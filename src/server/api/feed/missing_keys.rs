@@ -16,7 +16,7 @@ use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordJson, Content
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
-use super::object_write::{BYTES_FULL, COMMANDS_FULL, CONCURRENCY, fit_to_version};
+use super::object_write::{BYTES_FULL, COMMANDS_FULL, CONCURRENCY};
 
 /// The records of a request for one key, or the reason why one of them is invalid.
 struct KeyRecords {
@@ -44,7 +44,6 @@ impl<N: NodeHandle> Api<N> {
         records: Vec<ChangeRecordJson>,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
-        self.check_feed_version()?;
         if request.keyspace.merge != MergePolicy::Redis {
             let message = "`existing=keep` is only for keyspaces of Redis clients";
             return Err(Error::new(ErrorKind::Unsupported, message));
@@ -95,13 +94,11 @@ impl<N: NodeHandle> Api<N> {
         check_one_type(&records)?;
 
         let now = self.node.now();
-        let cluster_version = self.node.revision().cluster_version;
 
         let mut commands = Vec::new();
         let mut last = None;
         for mut record in records {
             request.caller.check_key(&record.key)?;
-            fit_to_version(&mut record.change, cluster_version);
             let Change::Put { expires, .. } = &mut record.change else {
                 let message = "with `existing=keep`, each record must have an element to write";
                 return Err(Error::new(ErrorKind::Unsupported, message));

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::{
-    Consistency, CursorQuery, Data, Element, Feature, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
+    Consistency, CursorQuery, Data, Element, FeedAnswer, FeedCursor, FeedExpiry, FeedPage,
     FeedPosition, FeedQuery, Operation, Outcome, Session,
 };
 use sterna_placement::MergePolicy;
@@ -169,7 +169,6 @@ impl<N: NodeHandle> Api<N> {
         request: &RequestContext<'_>,
     ) -> Result<ChangesPage, Error> {
         request.caller.check_key(&query.prefix)?;
-        self.check_feed_version()?;
         let start = Instant::now();
         let mut position = query.position.clone();
         let ahead: Vec<usize> = position.ahead.keys().copied().collect();
@@ -229,23 +228,6 @@ impl<N: NodeHandle> Api<N> {
             let pause = POLL_INTERVAL * partitions.div_ceil(PARTITIONS_PER_INTERVAL).into();
             tokio::time::sleep(pause.min(query.wait.saturating_sub(start.elapsed()))).await;
         }
-    }
-
-    fn check_feed_version(&self) -> Result<(), Error> {
-        self.require(Feature::Feed, "have no change feed")
-    }
-
-    fn position_lost(&self) -> Error {
-        let large = if self.supports(Feature::FeedCursors) {
-            "keys above 12 MiB must be sent again faster than you read them"
-        } else {
-            "a change has more than 12 MiB, which the feed delivers only after `sterna upgrade finish`"
-        };
-        let message = format!(
-            "the change log no longer reaches back to this position, or a lost region has taken some of its changes along, or {large}: \
-             begin again with `after=start`, and drop keys that do not appear"
-        );
-        Error::new(ErrorKind::PositionLost, message)
     }
 
     /// Reads the changes, then continues the scan partition by partition until the page is full.
@@ -351,32 +333,15 @@ impl<N: NodeHandle> Api<N> {
         Ok(())
     }
 
-    /// Sends one query to a partition, in the newest form that all nodes know.
+    /// Sends one query to a partition.
     async fn query_feed(
         &self,
         index: usize,
         query: CursorQuery,
         request: &RequestContext<'_>,
     ) -> Result<(FeedAnswer, FeedCursor, Session), Error> {
-        if !query.cursor.is_empty() {
-            self.require(Feature::FeedCursors, "cannot continue within a change")?;
-        }
-
         let index = u16::try_from(index).unwrap_or(u16::MAX);
-        // Without this feature, the reader gets more records than it needs.
-        let has_key_expiry = query.expiry == FeedExpiry::Key
-            && request.keyspace.merge == MergePolicy::Redis
-            && self.supports(Feature::FeedKeyExpiry);
-        let operation = if self.supports(Feature::FeedCursors) {
-            Operation::FeedWithCursor(index, Box::new(query))
-        } else {
-            let query = Box::new(query.query);
-            match index {
-                _ if !has_key_expiry => Operation::Feed { index, query },
-                0 => Operation::FeedWithKeyExpiry(query),
-                _ => Operation::SlotFeed(index, query),
-            }
-        };
+        let operation = Operation::FeedWithCursor(index, Box::new(query));
 
         let outcome = self.call(Op::Feed, operation, request).await;
         let Outcome::Read(data, latest) = outcome else {
@@ -385,13 +350,10 @@ impl<N: NodeHandle> Api<N> {
         let mut session = Session::default();
         session.observe(self.own_region, latest);
 
-        if let Data::FeedWithCursor(answer, cursor) = data {
-            Ok((answer, *cursor, session))
-        } else if let Data::Feed(answer) = data {
-            Ok((answer, FeedCursor::default(), session))
-        } else {
-            Err(Error::wrong_answer())
-        }
+        let Data::FeedWithCursor(answer, cursor) = data else {
+            return Err(Error::wrong_answer());
+        };
+        Ok((answer, *cursor, session))
     }
 
     /// Reads a page of a partition from any replica that has reached the reader's position.
@@ -432,7 +394,7 @@ impl<N: NodeHandle> Api<N> {
                         session,
                     });
                 }
-                FeedAnswer::Lost => return Err(self.position_lost()),
+                FeedAnswer::Lost => return Err(position_lost()),
                 FeedAnswer::Behind => {}
             }
             if start.elapsed() + RETRY_INTERVAL > wait_max {
@@ -447,6 +409,13 @@ impl<N: NodeHandle> Api<N> {
             }
         }
     }
+}
+
+fn position_lost() -> Error {
+    let message = "the change log no longer reaches back to this position, or a lost region has taken some of its changes along, or keys \
+                   above 12 MiB must be sent again faster than you read them: begin again with `after=start`, and drop keys that do not \
+                   appear";
+    Error::new(ErrorKind::PositionLost, message)
 }
 
 /// The limit of records for the query after this answer. Keys are scanned in the order of their hashes, so the next ones are alike.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
-use sterna_core::Feature;
 use sterna_core::evaluation::{CommandBatch, Reply, Statement};
 use sterna_evaluator::commands_of;
-use sterna_wire::change_record::{Change, Content, Deletion};
+use sterna_wire::change_record::Change;
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext};
 
@@ -54,11 +53,9 @@ impl<N: NodeHandle> Api<N> {
         let mut outcomes = Outcomes::new();
         let (mut statements, mut owners, mut bytes) = (Vec::new(), Vec::new(), 0);
         let now = self.node.now();
-        let cluster_version = self.node.revision().cluster_version;
         let undoes_default =
             missing_expiry == MissingExpiry::Never && request.keyspace.ttl.is_some();
-        for (index, mut record) in records {
-            fit_to_version(&mut record.change, cluster_version);
+        for (index, record) in records {
             let mut commands = match commands_of(&record, now) {
                 Ok(commands) => commands,
                 Err(error) => {
@@ -129,41 +126,5 @@ impl<N: NodeHandle> Api<N> {
                 }
             }
         }
-    }
-}
-
-/// Leaves out what the nodes of an earlier release do not understand.
-pub(super) fn fit_to_version(change: &mut Change, cluster_version: u16) {
-    let id = match change {
-        Change::Put {
-            content: Content::Entry(id, _, number),
-            ..
-        } => {
-            *number = number.filter(|_| Feature::ConsumerGroups.is_in(cluster_version));
-            id
-        }
-        Change::Delete(Deletion::Entry(id)) => id,
-        Change::Put {
-            content: Content::Group(name, _),
-            ..
-        }
-        | Change::Delete(Deletion::Group(name))
-            if !Feature::GroupGenerations.is_in(cluster_version) =>
-        {
-            return remove_generation(&mut name.part);
-        }
-        Change::Put { .. } | Change::Expire(_) | Change::Delete(_) | Change::Table(..) => return,
-    };
-    id.origin = id
-        .origin
-        .filter(|_| Feature::StreamOrigins.is_in(cluster_version));
-}
-
-/// Cuts the generation off a part of a group, such as `pending/ID/ORIGIN/GENERATION`.
-fn remove_generation(part: &mut Bytes) {
-    let pieces: Vec<&[u8]> = part.split(|byte| *byte == b'/').collect();
-    if let [b"start" | b"pending", _, _, generation] = pieces[..] {
-        let length = part.len() - generation.len() - 1;
-        part.truncate(length);
     }
 }

@@ -97,7 +97,7 @@ impl<N: NodeHandle> Api<N> {
         if ahead.iter().any(is_removed)
             || self.probe(index, Some(seen), request).await? == FeedAnswer::Lost
         {
-            return Err(self.position_lost());
+            return Err(super::position_lost());
         }
         Ok(Some(Lag { applied, ahead }))
     }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use sterna_core::Feature;
 use sterna_core::tables::FillId;
 use sterna_placement::MergePolicy;
 use sterna_tables::{Attempt, Coordinator, Error, check_table_name};
@@ -40,7 +39,6 @@ impl<N: NodeHandle> Api<N> {
             let message = "`fill` is only for keyspaces with tables: leave it out";
             return Err(api::Error::new(ErrorKind::Unsupported, message));
         }
-        self.require(Feature::TableFills, "cannot fill hidden tables")?;
         request.caller.check_full_write("to replace a table")?;
 
         let (valid, mut outcomes) = check_records(records, request);

@@ -224,8 +224,7 @@ impl<N: NodeHandle> Tables<'_, N> {
                 };
 
                 // Check the definition first, so that an invalid one leaves the table as it is.
-                let wanted = parse_description(definition)?;
-                self.coordinator(attempt()).check_index_keys(&wanted)?;
+                parse_description(definition)?;
 
                 self.drop_table(&table).await?;
                 Ok(true)

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use sterna_core::tables::{
     Definition, FillId, FillRecord, ItemKey, RedoTail, TableData, TableRead,
 };
-use sterna_core::{Consistency, Data, Feature, Operation, Outcome, RecordKey};
+use sterna_core::{Consistency, Data, Operation, Outcome, RecordKey};
 use sterna_placement::MergePolicy;
 use sterna_tables::RollForward;
 use sterna_wire::change_record::{Change, TableChange};
@@ -45,7 +45,6 @@ impl<N: NodeHandle> Api<N> {
         if !query.wants_whole_transactions || !has_two_phases {
             return self.read_page(page, position, query, request).await;
         }
-        self.require(Feature::RedoLog, "cannot complete transactions in the feed")?;
 
         if position.unscanned().is_some() {
             let progress = self.read_page(page, position, query, request).await?;

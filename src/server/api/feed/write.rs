@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use sterna_core::{
-    Collection, Data, Element, Feature, KeyChange, Operation, Outcome, ReadWhat, VersionVector,
-    Wall, Write, WriteOp,
+    Collection, Data, Element, KeyChange, Operation, Outcome, ReadWhat, VersionVector, Wall, Write,
+    WriteOp,
 };
 use sterna_placement::MergePolicy;
 use sterna_wire::change_record::{Change, ChangeRecord, ChangeRecordError, Content, Deletion};
@@ -55,7 +55,6 @@ impl<N: NodeHandle> Api<N> {
         is_mirror: bool,
         request: &RequestContext<'_>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
-        self.check_feed_version()?;
         let (valid, mut outcomes) = check_records(records, request);
         outcomes.extend(if has_evaluator(request.keyspace) {
             self.write_as_commands(valid, missing_expiry, request).await
@@ -114,11 +113,10 @@ impl<N: NodeHandle> Api<N> {
             } => {
                 let ops = if let Content::Siblings(values) = content
                     && merge == MergePolicy::Siblings
-                    && self.supports(Feature::BulkSiblings)
                 {
                     super::siblings::put_all(values)?
                 } else {
-                    put(content, self.node.revision().cluster_version)?
+                    put(content)?
                 };
                 if expires.is_some_and(|at| at <= now) {
                     // An expired record still replaces the previous value.
@@ -255,7 +253,7 @@ pub(super) fn check_records(
     (valid, outcomes)
 }
 
-fn put(content: &Content, cluster_version: u16) -> Result<Vec<WriteOp>, Error> {
+fn put(content: &Content) -> Result<Vec<WriteOp>, Error> {
     let put_value = |value| WriteOp::Put {
         value,
         context: None,
@@ -264,10 +262,8 @@ fn put(content: &Content, cluster_version: u16) -> Result<Vec<WriteOp>, Error> {
         Content::Value(value) => put_value(value),
         // The latest is written last.
         Content::Siblings(values) => return Ok(values.into_iter().rev().map(put_value).collect()),
-        Content::Counter(sum) => set_counter(Element::Counter, sum, cluster_version)?,
-        Content::FieldCounter(name, sum) => {
-            set_counter(Element::FieldCounter(name), sum, cluster_version)?
-        }
+        Content::Counter(sum) => set_counter(Element::Counter, sum)?,
+        Content::FieldCounter(name, sum) => set_counter(Element::FieldCounter(name), sum)?,
         Content::Field(name, value) => WriteOp::ChangeMap {
             put: vec![(name, value)],
             add: Vec::new(),
@@ -323,19 +319,10 @@ impl From<ChangeRecordError> for Error {
 }
 
 /// Sets a counter in one write, so that a repetition does not count twice.
-fn set_counter(counter: Element, sum: i128, cluster_version: u16) -> Result<WriteOp, Error> {
+fn set_counter(counter: Element, sum: i128) -> Result<WriteOp, Error> {
     let sum = i64::try_from(sum).map_err(|_too_large| {
         let message = "the counter cannot be set at once: it exceeds a signed 64-bit integer";
         Error::new(ErrorKind::CounterRange, message)
     })?;
-    if Feature::CounterBases.is_in(cluster_version) {
-        return Ok(WriteOp::SetCounter(counter, sum));
-    }
-
-    // If two regions do this at the same time, both additions count.
-    Ok(WriteOp::Change(Box::new(KeyChange {
-        remove: vec![counter.clone()],
-        add: vec![(counter, sum)],
-        ..KeyChange::default()
-    })))
+    Ok(WriteOp::SetCounter(counter, sum))
 }

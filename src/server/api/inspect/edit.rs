@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::{CommandBatch, Reply, Statement, WatchedKey};
 use sterna_core::state::Edit;
-use sterna_core::{Data, Duration, Element, Feature, Operation, Outcome, WriteOp};
+use sterna_core::{Data, Duration, Element, Operation, Outcome, WriteOp};
 use sterna_evaluator::{DATABASES, stored_key};
 use sterna_wire::edit::KeyEdit;
 
@@ -21,11 +21,8 @@ impl<N: NodeHandle> Api<N> {
     ) -> Result<(), Error> {
         request.caller.check(Privilege::Read, None)?;
         request.caller.check_key(&edit.key.0)?;
-        let (request, is_redis) = (&request.regional(), has_evaluator(request.keyspace));
-        if !is_redis || edit.part == "item" {
-            self.require(Feature::Edits, "cannot check this edit")?;
-        }
-        if !is_redis {
+        let request = &request.regional();
+        if !has_evaluator(request.keyspace) {
             let write = self.edit_write(edit, request)?;
             return self.write(write, request).await.map(drop);
         }
@@ -88,7 +85,6 @@ impl<N: NodeHandle> Api<N> {
         edit: &KeyEdit,
         request: &RequestContext<'_>,
     ) -> Result<Reply, Error> {
-        self.check_inspection_version()?;
         let key = &edit.key.0;
         let command = |name: &'static str| vec![name.into(), key.clone()];
         let versions = self.run_edit(edit, command("WATCH"), None, request).await?;

@@ -106,11 +106,6 @@ impl<N: NodeHandle> Api<N> {
     pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
         self.require(Feature::Inspection, "cannot show keys of all types")
     }
-
-    /// The same for the later pages of a key.
-    pub(crate) fn check_paging_version(&self) -> Result<(), Error> {
-        self.require(Feature::Edits, "show only the first elements of a key")
-    }
 }
 
 impl KeyCopy {

@@ -1,7 +1,5 @@
 //! Reads and writes in keyspaces that have an evaluator. They go through it, so that all protocols follow the same rules.
 
-mod legacy;
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -11,8 +9,8 @@ use sterna_core::evaluation::{
 };
 use sterna_core::state::KeyType;
 use sterna_core::{
-    Consistency, Data, Feature, Listed, Operation, Outcome, Session, Timestamp, Token, Unavailable,
-    WriteOp, Written,
+    Consistency, Data, Listed, Operation, Outcome, Session, Timestamp, Token, Unavailable, WriteOp,
+    Written,
 };
 use sterna_placement::{Keyspace, MergePolicy};
 
@@ -146,16 +144,13 @@ impl<N: NodeHandle> Api<N> {
         key_request: KeyRequest,
         request: &RequestContext<'_>,
     ) -> Result<(KeyAnswer, Session), Error> {
-        let (answer, latest) = if self.supports(Feature::Tasks) {
-            let task = Operation::Task(partition, Box::new(Task::Key(key_request)));
-            let outcome = self.call(op, task, request).await;
-            let Outcome::Evaluated(TaskOutcome::Key(answer, latest)) = outcome else {
-                return Err(self.error(&outcome, request));
-            };
-            (*answer, latest)
-        } else {
-            Box::pin(self.evaluate_as_commands(key_request, request)).await?
+        let task = Operation::Task(partition, Box::new(Task::Key(key_request)));
+        let outcome = self.call(op, task, request).await;
+        let Outcome::Evaluated(TaskOutcome::Key(answer, latest)) = outcome else {
+            return Err(self.error(&outcome, request));
         };
+
+        let answer = *answer;
         if let KeyAnswer::Failed(error) = answer {
             return Err(self.key_error(error, request));
         }

@@ -204,7 +204,6 @@ fn foreign_position(keyspace: &Keyspace) -> Problem {
         return Problem::new(ErrorKind::PositionLost, why).with_reason(Reason::KeyspaceGrown);
     }
     if keyspace.generation.is_some() {
-        // `backup --follow` of earlier releases recognises this case by the words "dropped keyspace".
         let why = "`after` is not from this feed, perhaps from a dropped keyspace of the same name: begin again with `after=start`";
         return Problem::new(ErrorKind::PositionLost, why).with_reason(Reason::KeyspaceReplaced);
     }

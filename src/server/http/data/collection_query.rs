@@ -9,9 +9,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::api::ErrorKind;
 use crate::http::problem::Problem;
-use crate::http::request::path::{
-    PAGE_LIMIT, bad_query, parse_limit, query_bytes, value_as_written,
-};
+use crate::http::request::path::{PAGE_LIMIT, bad_query, parse_limit, query_bytes};
 
 /// The version of the cursor format: base64url of a 4-byte checksum and the [`Element`] in postcard.
 const VERSION: u8 = 2;
@@ -22,17 +20,8 @@ const CHECKSUM_BYTES: usize = 4;
 pub(super) enum CollectionQuery {
     Page(PageQuery),
     /// One member or field.
-    One(Name),
+    One(Bytes),
     Size,
-}
-
-/// The name of a member or field in a query.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Name {
-    /// The name with each `+` decoded as a space.
-    pub(super) decoded: Bytes,
-    /// The name with each `+` taken literally, if it has any. Tried if `decoded` is not found.
-    pub(super) as_written: Option<Bytes>,
 }
 
 /// Asks for a page of members or fields.
@@ -61,13 +50,7 @@ impl CollectionQuery {
                 ("after", text) => after = Some(decode_cursor(text, keyspace, key, collection)?),
                 ("size", b"true") => others.push(Self::Size),
                 ("size", _) => return Err(bad_query("size must be true")),
-                (name, _) if name == one => {
-                    let as_written = value_as_written(uri, one).filter(|other| *other != value);
-                    others.push(Self::One(Name {
-                        decoded: value.into(),
-                        as_written: as_written.map(Bytes::from),
-                    }));
-                }
+                (name, _) if name == one => others.push(Self::One(value.into())),
                 (name, _) => {
                     return Err(bad_query(format!(
                         "unknown parameter `{name}`: this route takes limit and after, or {one}, or size"
@@ -145,15 +128,12 @@ mod tests {
         let page = |limit| Ok(CollectionQuery::Page(PageQuery { limit, after: None }));
         assert_eq!(parse(""), page(100));
         assert_eq!(parse("limit=3"), page(3));
-        assert_eq!(parse("limit=+3"), page(3));
         assert_eq!(parse("size=true"), Ok(CollectionQuery::Size));
-        let member = Name {
-            decoded: Bytes::from_static(b"\xff/"),
-            as_written: None,
-        };
+        let member = Bytes::from_static(b"\xff/");
         assert_eq!(parse("member=%FF%2F"), Ok(CollectionQuery::One(member)));
         for query in [
             "limit=0",
+            "limit=+3",
             "limit=10001",
             "limit=%FF",
             "limit=1&limit=1",

@@ -24,7 +24,7 @@ use crate::http::request::path::bad_query;
 use crate::http::request::unread_body::RequestBody;
 use crate::http::response::json;
 
-use super::collection_query::{Name, PageQuery, encode_cursor};
+use super::collection_query::{PageQuery, encode_cursor};
 use super::key::put_expires;
 use super::key_request::KeyRequest;
 use super::set::{ELEMENTS_KEPT_MAX, NameList, unique_names};
@@ -151,28 +151,16 @@ pub(super) async fn page<N: NodeHandle>(
 pub(super) async fn field<N: NodeHandle>(
     http: &HttpApi<N>,
     key: Bytes,
-    name: Name,
+    name: Bytes,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    let Name {
-        decoded: mut name,
-        as_written,
-    } = name;
     if name.is_empty() {
         return Err(bad_query("the field is empty: use at least one byte"));
     }
-    let read = |name| {
-        http.api
-            .read_key(key.clone(), ReadWhat::Field(name), &request)
-    };
-    let mut answer = read(name.clone()).await?;
-    if let (Data::Field(None, None), Some(as_written)) = (&answer.0, as_written) {
-        let seen = answer.1;
-        name = as_written;
-        answer = read(name.clone()).await?;
-        answer.1.join(&seen);
-    }
-    let (Data::Field(entry, counter), session) = answer else {
+    let read = http
+        .api
+        .read_key(key, ReadWhat::Field(name.clone()), &request);
+    let (Data::Field(entry, counter), session) = read.await? else {
         return Err(Error::wrong_answer().into());
     };
     let expires = entry.as_ref().and_then(|entry| entry.expires);

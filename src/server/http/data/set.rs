@@ -18,7 +18,7 @@ use crate::http::request::path::bad_query;
 use crate::http::request::unread_body::RequestBody;
 use crate::http::response::json;
 
-use super::collection_query::{Name, PageQuery, encode_cursor};
+use super::collection_query::{PageQuery, encode_cursor};
 use super::key::put_expires;
 use super::key_request::KeyRequest;
 
@@ -104,23 +104,14 @@ pub(super) async fn page<N: NodeHandle>(
 pub(super) async fn is_member<N: NodeHandle>(
     http: &HttpApi<N>,
     key: Bytes,
-    member: Name,
+    member: Bytes,
     request: RequestContext<'_>,
 ) -> Result<Response, Problem> {
-    if member.decoded.is_empty() {
+    if member.is_empty() {
         return Err(bad_query("the member is empty: use at least one byte"));
     }
-    let read = |name| {
-        http.api
-            .read_key(key.clone(), ReadWhat::Member(name), &request)
-    };
-    let mut answer = read(member.decoded).await?;
-    if let (Data::Member(None), Some(name)) = (&answer.0, member.as_written) {
-        let seen = answer.1;
-        answer = read(name).await?;
-        answer.1.join(&seen);
-    }
-    let (Data::Member(found), session) = answer else {
+    let read = http.api.read_key(key, ReadWhat::Member(member), &request);
+    let (Data::Member(found), session) = read.await? else {
         return Err(Error::wrong_answer().into());
     };
     let mut response = json(&Membership {

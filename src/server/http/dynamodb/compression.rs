@@ -36,27 +36,32 @@ pub(super) async fn decompress(
     headers: &HeaderMap,
     budget: &Budget,
 ) -> Result<BufferedBody, Error> {
-    // A proxy may have decompressed the body, and left the header.
-    let is_json = body.bytes.trim_ascii_start().starts_with(b"{");
-    let Some(encoding) = headers.get(header::CONTENT_ENCODING).filter(|_| !is_json) else {
+    let Some(encoding) = headers.get(header::CONTENT_ENCODING) else {
         return Ok(body);
     };
 
+    let encoding = encoding.as_bytes().to_ascii_lowercase();
+    if encoding == b"identity" {
+        return Ok(body);
+    }
+
     let input = Sliced(body.bytes[..].take(SLICE_BYTES));
-    let mut decoder: Box<dyn Read + Send> = match &encoding.as_bytes().to_ascii_lowercase()[..] {
+    let mut decoder: Box<dyn Read + Send> = match &encoding[..] {
         b"gzip" | b"x-gzip" => Box::new(MultiGzDecoder::new(input)),
         b"deflate" => Box::new(ZlibDecoder::new(input)),
         _ => {
             return Err(Error::new(
                 ErrorKind::Serialization,
-                "The request is not JSON, and its Content-Encoding is neither gzip nor deflate",
+                "The Content-Encoding of the request must be gzip, deflate or identity",
             ));
         }
     };
     let damaged = |cause| {
         Error::new(
             ErrorKind::Serialization,
-            format!("Cannot decompress the request: {cause}"),
+            format!(
+                "Cannot decompress the request: {cause}. If it is not compressed, leave out Content-Encoding"
+            ),
         )
     };
 

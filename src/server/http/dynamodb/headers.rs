@@ -33,12 +33,6 @@ pub(super) fn client_region(headers: &HeaderMap) -> &str {
     credential(headers).nth(2).unwrap_or_default()
 }
 
-/// Whether a request comes from `sterna-client`. Clients for DynamoDB name themselves, and send DynamoDB's own media type.
-pub(super) fn is_sterna_client(headers: &HeaderMap) -> bool {
-    let is_plain_json = text(headers, &header::CONTENT_TYPE) == Some("application/json");
-    is_plain_json && !headers.contains_key(header::USER_AGENT)
-}
-
 /// The access key id, the date, the region, and more.
 fn credential(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let authorization = text(headers, &header::AUTHORIZATION).unwrap_or_default();

@@ -239,7 +239,6 @@ impl<N: NodeHandle> Endpoint<'_, N> {
             access: &caller.command_access(),
             region: region_name(&api.topology, api.own_region),
             client_region: headers::client_region(&parts.headers),
-            is_sterna_client: headers::is_sterna_client(&parts.headers),
             caller: caller.name().unwrap_or_default(),
         };
         let (attempt, start) = (

@@ -144,15 +144,20 @@ impl BodyLimit {
     }
 }
 
-/// Parses a JSON object. Serde would accept a list, too. A byte order mark is skipped.
+/// Parses a JSON object. Serde would accept a list, too. A byte order mark selects the encoding, and UTF-8 is not copied.
 fn parse_object<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, Problem> {
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if bytes.trim_ascii_start().first() != Some(&b'{') {
-        let message = format!("the body is not a {what}: it must be a JSON object");
-        return Err(Problem::new(Code::BadBody, message));
+    let refusal =
+        |why: &str| Problem::new(Code::BadBody, format!("the body is not a {what}: {why}"));
+
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        return Err(refusal(&format!("it is not valid {}", encoding.name())));
     }
-    serde_json::from_slice(bytes)
-        .map_err(|error| Problem::new(Code::BadBody, format!("the body is not a {what}: {error}")))
+    if !text.trim_ascii_start().starts_with('{') {
+        return Err(refusal("it must be a JSON object"));
+    }
+
+    serde_json::from_str(&text).map_err(|error| refusal(&error.to_string()))
 }
 
 /// The part of a body that has arrived.

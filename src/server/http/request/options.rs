@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use sterna_core::{Condition, Consistency, Etag, WhenBehind};
+use sterna_placement::units;
 use sterna_wire::header as names;
 
 use crate::api::{DURATION_MAX, ErrorKind, TIMEOUT_MAX};
@@ -151,9 +153,9 @@ impl OptionHeaders {
             return Ok(None);
         };
         let text = value.to_str().unwrap_or("?");
-        match parse_duration(text) {
-            Some(wait) if wait <= TIMEOUT_MAX => Ok(Some(wait)),
-            Some(_) | None => Err(bad_header(format!(
+        match units::duration(text) {
+            Ok(wait) if wait <= TIMEOUT_MAX => Ok(Some(wait)),
+            Ok(_) | Err(_) => Err(bad_header(format!(
                 "`{text}` is no valid Sterna-Wait: use 0ms to 60s, for example 500ms"
             ))),
         }
@@ -225,7 +227,9 @@ impl OptionHeaders {
 /// Parses a time to live or a staleness.
 pub(crate) fn parse_long_duration(text: &str) -> Option<Duration> {
     let range = Duration::from_millis(1)..=DURATION_MAX;
-    parse_duration(text).filter(|duration| range.contains(duration))
+    units::duration(text)
+        .ok()
+        .filter(|duration| range.contains(duration))
 }
 
 /// Finds the option of a standard HTTP header of a write. Conditions that we do not support are refused: the write
@@ -271,8 +275,8 @@ fn etag(value: &HeaderValue) -> Result<Etag, Problem> {
     let parse = || {
         let text = value.to_str().ok()?;
         let digits = text.strip_prefix('"')?.strip_suffix('"')?;
-        let is_hex = digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)
+        let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()?;
+        bytes.try_into().ok().map(u64::from_be_bytes)
     };
     parse().map(Etag).ok_or_else(|| {
         bad_header(
@@ -298,7 +302,8 @@ fn consistency(value: &HeaderValue) -> Result<Consistency, Problem> {
 fn timeout(value: &HeaderValue) -> Result<Duration, Problem> {
     let text = value.to_str().unwrap_or("?");
     let range = Duration::from_millis(1)..=TIMEOUT_MAX;
-    parse_duration(text)
+    units::duration(text)
+        .ok()
         .filter(|timeout| text.ends_with('s') && range.contains(timeout))
         .ok_or_else(|| {
             Problem::new(
@@ -306,22 +311,6 @@ fn timeout(value: &HeaderValue) -> Result<Duration, Problem> {
                 format!("`{text}` is no valid timeout: use 1ms to 60s, for example 1500ms or 2s"),
             )
         })
-}
-
-/// Parses a whole number of `ms`, `s`, `m`, `h` or `d`, such as `500ms`.
-fn parse_duration(text: &str) -> Option<Duration> {
-    let end = text.bytes().position(|byte| !byte.is_ascii_digit())?;
-    let (digits, unit) = text.split_at_checked(end)?;
-    let number: u64 = digits.parse().ok()?;
-    let seconds = match unit {
-        "ms" => return Some(Duration::from_millis(number)),
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return None,
-    };
-    number.checked_mul(seconds).map(Duration::from_secs)
 }
 
 #[cfg(test)]
@@ -342,12 +331,17 @@ mod tests {
 
     #[test]
     fn timeouts_are_milliseconds_or_seconds() {
-        for (text, ms) in [("1500ms", 1500), ("2s", 2000), ("1ms", 1), ("60s", 60_000)] {
+        for (text, ms) in [
+            ("1500ms", 1500),
+            ("1.5s", 1500),
+            ("1ms", 1),
+            ("60s", 60_000),
+        ] {
             let timeout = one("sterna-timeout", text).timeout;
             assert_eq!(timeout, Some(Duration::from_millis(ms)));
         }
         for text in [
-            "", "2", "s", "ms", "0s", "61s", "-1s", "+1s", "1.5s", "2 s", "2S", "1m", "1d",
+            "", "2", "s", "ms", "0s", "61s", "-1s", "+1s", "2S", "1m", "1d",
         ] {
             assert_eq!(
                 options(&[("sterna-timeout", text)]),
@@ -379,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn old_names_of_levels_are_read() {
+    fn old_names_of_levels_are_refused_with_the_present_one() {
         for (old, level) in [
             ("one", Consistency::Eventual),
             ("unsafe-one", Consistency::Eventual),
@@ -387,7 +381,11 @@ mod tests {
             ("each_quorum", Consistency::AllRegions),
             ("all", Consistency::AllRegions),
         ] {
-            assert_eq!(one("sterna-consistency", old).consistency, Some(level));
+            let problem = consistency(&HeaderValue::from_static(old)).unwrap_err();
+
+            assert_eq!(problem.code, ErrorKind::BadLevel.into());
+            let advice = format!("is now called `{level}`");
+            assert!(problem.message.contains(&advice), "{}", problem.message);
         }
     }
 
@@ -411,7 +409,16 @@ mod tests {
             one("sterna-max-staleness", "1ms").staleness().unwrap(),
             Some(Duration::from_millis(1))
         );
-        for text in ["0s", "3651d", "1", "", "soon"] {
+        for text in [
+            "0s",
+            "999us",
+            "3651d",
+            "1",
+            "",
+            "soon",
+            "1w",
+            "18446744073709551615d",
+        ] {
             assert!(one("sterna-ttl", text).ttl().is_err(), "{text}");
         }
         let wait = |text| one("sterna-wait", text).wait();
@@ -459,24 +466,5 @@ mod tests {
         headers.append("idempotency-key", HeaderValue::from_static("x"));
         let read = OptionHeaders::parse(&Method::GET, &headers).unwrap();
         assert!(read.idempotency_key().unwrap().is_none());
-    }
-
-    #[test]
-    fn durations_have_a_unit() {
-        for (text, millis) in [
-            ("0ms", 0),
-            ("500ms", 500),
-            ("2s", 2_000),
-            ("3m", 180_000),
-            ("4h", 14_400_000),
-            ("3650d", 315_360_000_000),
-        ] {
-            let expected = Some(Duration::from_millis(millis));
-            assert_eq!(parse_duration(text), expected, "{text}");
-        }
-        let invalid = ", s, 5, -1s, +1s, 1.5s, 1 s, 1S, 1w, é1s, 99999999999999999999s, 18446744073709551615d";
-        for text in invalid.split(", ") {
-            assert_eq!(parse_duration(text), None, "{text}");
-        }
     }
 }

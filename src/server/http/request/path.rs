@@ -103,17 +103,8 @@ pub(crate) fn query_pairs(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
 /// Decodes the parameters of a query. Values are any bytes.
 pub(crate) fn query_bytes(uri: &Uri) -> Result<Vec<(String, Vec<u8>)>, Problem> {
     // In a query, unlike in a path, a `+` is a space.
-    decode_query(&uri.query().unwrap_or_default().replace('+', " "))
-}
+    let query = uri.query().unwrap_or_default().replace('+', " ");
 
-/// The value of a parameter with each `+` taken literally, as in the first release.
-pub(crate) fn value_as_written(uri: &Uri, name: &str) -> Option<Vec<u8>> {
-    let pairs = decode_query(uri.query()?).ok()?;
-    let mut pairs = pairs.into_iter();
-    pairs.find_map(|(found, value)| (found == name).then_some(value))
-}
-
-fn decode_query(query: &str) -> Result<Vec<(String, Vec<u8>)>, Problem> {
     let mut pairs: Vec<(String, Vec<u8>)> = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -130,8 +121,7 @@ fn decode_query(query: &str) -> Result<Vec<(String, Vec<u8>)>, Problem> {
 
 /// Parses the parameter `limit` of a page.
 pub(crate) fn parse_limit(text: &[u8]) -> Result<usize, Problem> {
-    // The sign in `limit=+5` has become a space.
-    let text = std::str::from_utf8(text.strip_prefix(b" ").unwrap_or(text)).ok();
+    let text = std::str::from_utf8(text).ok();
     let number = text.and_then(|text| text.parse().ok());
     number
         .filter(|number| (1..=PAGE_LIMIT_MAX).contains(number))

@@ -43,16 +43,8 @@ impl<N: NodeHandle> Protocol for HttpServer<N> {
     const HAS_PROBES: bool = true;
 
     fn sni(&self) -> Sni {
-        let node = &self.api.node;
-
         // A proxy that verifies `http.pem` and a client of an IP address both send no name, so only one of them can be served.
-        match self.sni {
-            Some(chosen) => chosen,
-            None if node.is_inherited() && node.revision().has_defaults_of_version_7() => {
-                Sni::Optional
-            }
-            None => Sni::Reliable,
-        }
+        self.sni.unwrap_or(Sni::Reliable)
     }
 
     async fn serve<S>(&self, stream: S, client: Client, close: &CancellationToken) -> Option<S>

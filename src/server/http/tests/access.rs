@@ -1,6 +1,6 @@
 //! Access tokens: each route with each kind of permission.
 
-use sterna_core::{CLUSTER_VERSION, Limits};
+use sterna_core::Limits;
 use sterna_placement::{AccessToken, Permission};
 use sterna_wire::hash_token;
 
@@ -186,7 +186,6 @@ async fn each_key_of_a_batch_is_checked() {
 #[tokio::test]
 async fn a_token_with_a_prefix_lists_its_own_keys() {
     let server = server().await;
-    server.upgrade(CLUSTER_VERSION).await;
     let both = [Permission::Read, Permission::Write];
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),

@@ -100,8 +100,6 @@ async fn invalid_batches_are_refused() {
         let answer = server.post(path, body).await;
         assert_eq!(answer.refusal(), refusal, "{path} {body:.40}");
     }
-    let marked = server.post(GET, "\u{feff}{\"keys\":[]}".as_bytes()).await;
-    assert_eq!(marked.status, 200);
     let mut client = server.client().await;
     let head = format!("POST {GET} HTTP/1.1\r\ncontent-length: 33554433\r\n\r\n");
     client.send(head.as_bytes()).await;
@@ -153,4 +151,18 @@ async fn values_beyond_the_memory_budget_have_status_429() {
     let results = answer.results();
     assert_eq!(answer.statuses(), [200, 200, 429]);
     assert_eq!(results[2]["error"]["code"], "overloaded");
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_selects_the_encoding_of_a_body() {
+    let server = Server::start().await;
+    let marked = "\u{feff}{\"keys\":[\"é\"]}";
+    let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+
+    for body in [marked.as_bytes(), &utf16] {
+        assert_eq!(server.post(GET, body).await.results()[0]["key"], "é");
+    }
+
+    let invalid = server.post(GET, b"{\"keys\":[\"\xe9\"]}").await;
+    assert_eq!(invalid.refusal(), "400 bad_body");
 }

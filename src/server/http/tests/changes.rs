@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sterna_core::{
-    CLUSTER_VERSION, Consistency, Data, Dot, FeedAnswer, FeedPage, FeedPosition, KeyspaceId,
-    Observation, Origin, Outcome, RegionId, Wall,
+    Consistency, Data, Dot, FeedAnswer, FeedPage, FeedPosition, KeyspaceId, Observation, Origin,
+    Outcome, RegionId, Wall,
 };
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::Utc;
@@ -49,7 +49,7 @@ async fn read(server: &Server, query: &str) -> (Vec<String>, String) {
 
 #[tokio::test]
 async fn records_that_are_written_are_read() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let records = [
         json!({"counter": 7, "key": "c"}),
         json!({"counter": 2, "field": "n", "key": "m"}),
@@ -96,7 +96,7 @@ async fn records_that_are_written_are_read() {
 /// One of each type, as other clients would write it.
 #[tokio::test]
 async fn records_of_redis_clients_are_written_and_read() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let place = |number: u8| format!("80000000000000{number:02x}00000001");
     let records = [
         json!({"key": "s", "value": "v", "expires": "2099-12-24T10:00:00.000Z"}),
@@ -160,9 +160,6 @@ async fn records_of_redis_clients_are_written_and_read() {
 #[tokio::test]
 async fn what_cannot_be_read_or_written_is_refused() {
     let server = Server::start().await;
-    let old = server.get(PATH).await;
-    assert_eq!((old.status, old.code()), (503, "unavailable".to_owned()));
-    server.upgrade(CLUSTER_VERSION).await;
     for query in [
         "after=x",
         "after=AQ",
@@ -204,7 +201,7 @@ async fn what_cannot_be_read_or_written_is_refused() {
 /// The feed shows a stream's deletion entry by entry. A stream that is merely empty has a record that says so.
 #[tokio::test]
 async fn a_deleted_stream_does_not_come_back_empty() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let history = json!(["last", "2-1", "added", "1", "deleted", "2-1"]);
     let body = json!({"items": [
         {"key": "gone", "id": "1-1", "entry": ["name", "Ada"]},
@@ -229,7 +226,7 @@ async fn write(server: &Server, path: &str, records: impl IntoIterator<Item = Va
 
 #[tokio::test]
 async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let records = |value| (0..3).map(move |key| json!({"key": key.to_string(), "value": value}));
     write(&server, REDIS, records(String::new())).await;
     let mut page = server.get(&format!("{REDIS}?limit=2")).await.json();
@@ -255,7 +252,7 @@ async fn a_reader_is_not_current_when_its_scan_ends_before_its_changes() {
 
 #[tokio::test]
 async fn records_with_origins_continue_older_ones_without() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let old = |id| json!({"key": "x", "id": id, "entry": ["name", "Ada"]});
     let new = json!({"key": "x", "id": "6-1", "origin": 7, "entry": ["name", "Ada"]});
     let deletion = json!({"key": "x", "id": "5-1", "origin": 7, "deleted": "entry"});
@@ -266,7 +263,7 @@ async fn records_with_origins_continue_older_ones_without() {
 
 #[tokio::test]
 async fn a_record_changes_only_the_entry_of_its_origin() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let entry =
         |origin, name| json!({"key": "x", "id": "1-1", "origin": origin, "entry": ["name", name]});
     let deletion = json!({"key": "x", "id": "1-1", "origin": 1, "deleted": "entry"});
@@ -281,7 +278,7 @@ async fn a_record_changes_only_the_entry_of_its_origin() {
 /// A repetition may arrive while the first write is still under way.
 #[tokio::test]
 async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let record = json!({"counter": 7, "key": "c"});
     write(&server, PATH, [record.clone()]).await;
     let (request, deadline) = server.fake.take_call();
@@ -291,7 +288,7 @@ async fn a_counter_is_set_by_a_write_that_may_be_repeated() {
 
 #[tokio::test]
 async fn a_large_key_need_not_come_again_with_its_expiry() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
     let items = members.chain([json!({"key": "small", "value": "v"})]);
     write(&server, REDIS, items).await;
@@ -310,7 +307,7 @@ async fn a_large_key_need_not_come_again_with_its_expiry() {
 /// Otherwise a reader would get one renewal with each page, and never be current.
 #[tokio::test]
 async fn a_key_that_comes_again_leaves_room_for_changes() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let members = (0..100).map(|member| json!({"key": "large", "member": member.to_string()}));
     write(&server, REDIS, members).await;
     let next = server.get(REDIS).await.json()["next"].clone();
@@ -327,7 +324,7 @@ async fn a_key_that_comes_again_leaves_room_for_changes() {
 
 #[tokio::test]
 async fn a_key_that_has_expired_gives_no_bare_record() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let now = server.get(&format!("{REDIS}?after=now")).await.json()["next"].clone();
     let expires = Utc(Wall(server.fake.now().0 + 500_000)).to_string();
     let items = [json!({"key": "k", "value": "5", "expires": expires})];
@@ -347,7 +344,6 @@ async fn a_key_that_has_expired_gives_no_bare_record() {
 #[tokio::test]
 async fn a_page_of_a_strong_keyspace_asks_each_leader_once() {
     let server = Server::start_for(Fake::strong(), Options::default()).await;
-    server.upgrade(CLUSTER_VERSION).await;
     let items = Vec::from_iter((0..1_000).map(|n| json!({"key": "k", "member": n.to_string()})));
     server.post(PATH, json!({"items": items}).to_string()).await;
     server.fake.calls.lock().unwrap().clear();
@@ -365,22 +361,9 @@ async fn a_page_of_a_strong_keyspace_asks_each_leader_once() {
 }
 
 #[tokio::test]
-async fn a_group_loses_its_generation_while_earlier_releases_take_part() {
-    let server = Server::start().await;
-    server.upgrade(7).await;
-    let state = ["consumer", "ada", "time", "1", "deliveries", "1"];
-    let items = [json!({"key": "k", "group": "g", "part": "pending/1-0/7/99", "state": state})];
-    let written = server
-        .post(REDIS, json!({"items": items}).to_string())
-        .await;
-    let calls = format!("{:?}", server.fake.calls.lock().unwrap());
-    assert!(calls.contains("pending/1-0/7\""), "{}", written.text());
-}
-
-#[tokio::test]
 async fn only_plain_values_are_scanned_in_large_slices() {
     for (field, queries) in [(None, 10..20), (Some("f"), 40..50)] {
-        let server = Server::start_upgraded().await;
+        let server = Server::start().await;
         let records = (0..1_000).map(|key| match field {
             Some(field) => json!({"key": key.to_string(), "field": field, "value": "v"}),
             None => json!({"key": key.to_string(), "value": "v"}),
@@ -399,9 +382,7 @@ async fn only_plain_values_are_scanned_in_large_slices() {
 }
 
 async fn start_with_default(change: impl FnOnce(&mut Keyspace)) -> Server {
-    let server = Server::start_for(Fake::with_default(change), Options::default()).await;
-    server.upgrade(CLUSTER_VERSION).await;
-    server
+    Server::start_for(Fake::with_default(change), Options::default()).await
 }
 
 /// A strong keyspace with 64 partitions, and the path for its next changes.
@@ -420,9 +401,10 @@ fn values(count: usize) -> impl Iterator<Item = Value> {
 }
 
 fn script(server: &Server, answer: FeedAnswer) {
-    server
-        .fake
-        .script(Outcome::Read(Data::Feed(answer), Observation::default()));
+    server.fake.script(Outcome::Read(
+        Data::FeedWithCursor(answer, Box::default()),
+        Observation::default(),
+    ));
 }
 
 fn calls_at_leaders(server: &Server) -> usize {
@@ -506,7 +488,7 @@ async fn small_pages_of_many_partitions_have_each_change_once() {
 
 #[tokio::test]
 async fn bad_posts_are_refused() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     for (end, body, code) in [
         ("/read", "{}", "bad_body"),
         ("/read", r#"{"after":"now","limit":1}"#, "bad_body"),
@@ -556,20 +538,15 @@ async fn records_get_the_default_time_to_live_unless_the_writer_declines() {
     }
 }
 
-/// Nodes of earlier releases know neither cursors nor the bases of counters.
+/// An addition would count twice if two regions restored the counter at the same time.
 #[tokio::test]
-async fn new_operations_wait_for_the_upgrade() {
+async fn a_counter_is_set_instead_of_added_to() {
     let server = Server::start().await;
-    for version in [8, CLUSTER_VERSION] {
-        server.upgrade(version).await;
-        write(&server, PATH, [json!({"key": "c", "counter": 7})]).await;
-        assert_eq!(read(&server, "").await.0, [r#"{"counter":7,"key":"c"}"#]);
+    write(&server, PATH, [json!({"key": "c", "counter": 7})]).await;
+    assert_eq!(read(&server, "").await.0, [r#"{"counter":7,"key":"c"}"#]);
 
-        let calls = format!("{:?}", server.fake.calls.lock().unwrap());
-        for operation in ["FeedWithCursor", "SetCounter"] {
-            assert_eq!(calls.contains(operation), version > 8, "{operation}");
-        }
-    }
+    let calls = format!("{:?}", server.fake.calls.lock().unwrap());
+    assert!(calls.contains("SetCounter"));
 }
 
 #[tokio::test]

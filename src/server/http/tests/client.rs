@@ -4,16 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde_json::Value;
-use sterna_core::{CLUSTER_VERSION, Limits};
+use sterna_core::Limits;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::super::{Options, serve};
-use crate::api::NodeHandle as _;
 use crate::api::fake::Fake;
-use crate::node::MetadataChange;
 
 pub(super) struct Server {
     pub(super) fake: Arc<Fake>,
@@ -48,22 +46,6 @@ impl Server {
             stop,
             task,
         }
-    }
-
-    /// Starts a server that has finished its upgrade to the newest cluster version.
-    pub(super) async fn start_upgraded() -> Self {
-        let server = Self::start().await;
-        server.upgrade(CLUSTER_VERSION).await;
-        server
-    }
-
-    pub(super) async fn upgrade(&self, cluster_version: u16) {
-        let raise = MetadataChange::Raise {
-            epoch: 0,
-            cluster_version,
-        };
-        let raised = self.fake.change_metadata(raise, "ada".to_owned(), false);
-        raised.await.unwrap();
     }
 
     pub(super) async fn client(&self) -> Client {

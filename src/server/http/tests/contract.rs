@@ -222,7 +222,7 @@ fn documentation_names_every_route_and_code() {
 
 #[tokio::test]
 async fn every_route_is_reached() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let put = server.put("/v1/kv/default/k", b"v").await;
     let session = put.header("sterna-session").unwrap().to_owned();
     for route in &ROUTES {

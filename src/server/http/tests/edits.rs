@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use sterna_core::{CLUSTER_VERSION, Outcome};
+use sterna_core::Outcome;
 use sterna_placement::{AccessToken, Permission};
 
 use super::access::{add, server, token};
@@ -35,12 +35,11 @@ async fn copy(server: &Server, keyspace: &str) -> Value {
 #[tokio::test]
 async fn an_edit_needs_the_present_content_and_keeps_the_expiry() {
     let strong = Server::start_for(Fake::strong(), Options::default()).await;
-    strong.upgrade(CLUSTER_VERSION).await;
     let (all, plain) = (
         &["default", "carts", "redis"][..],
         &["default", "carts"][..],
     );
-    for server in [Server::start_upgraded().await, strong] {
+    for server in [Server::start().await, strong] {
         for (keyspaces, mut record, part, name, old, new) in [
             (all, json!({"value": "1"}), "value", "", &["1"][..], "2"),
             (
@@ -109,7 +108,7 @@ async fn an_edit_needs_the_present_content_and_keeps_the_expiry() {
 
 #[tokio::test]
 async fn only_an_unchanged_key_is_deleted() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     for keyspace in ["default", "carts", "redis"] {
         let deletion =
             async || json!({"part": "key", "old": [copy(&server, keyspace).await["etag"]]});
@@ -132,26 +131,8 @@ async fn only_an_unchanged_key_is_deleted() {
 }
 
 #[tokio::test]
-async fn what_earlier_releases_cannot_read_waits_for_the_upgrade() {
-    let server = Server::start().await;
-    server.upgrade(7).await;
-    for (keyspace, part, status) in [
-        ("default", "value", 503),
-        ("redis", "item", 503),
-        ("redis", "value", 200),
-    ] {
-        assert_eq!(
-            edit(&server, keyspace, json!({"part": part, "new": ["v"]})).await,
-            status
-        );
-    }
-    assert_eq!(server.get("/v1/keys/redis/k?offset=100").await.status, 503);
-}
-
-#[tokio::test]
 async fn an_edit_needs_both_permissions_for_its_key() {
     let server = server().await;
-    server.upgrade(CLUSTER_VERSION).await;
     add(&server, "writer", token(&[Permission::Write])).await;
     let shop = AccessToken {
         prefix: Some("cart:".to_owned()),
@@ -186,7 +167,7 @@ async fn an_edit_needs_both_permissions_for_its_key() {
 
 #[tokio::test]
 async fn pages_have_each_field_once() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     // A field that is set and incremented has two records.
     let put = Vec::from_iter((0..250).map(|it| (it.to_string(), "1")));
     let add = Vec::from_iter((0..250).step_by(2).map(|it| (it.to_string(), 1)));
@@ -221,7 +202,7 @@ async fn pages_have_each_field_once() {
 
 #[tokio::test]
 async fn what_is_shown_in_full_can_be_edited() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     for keyspace in ["default", "redis"] {
         write(&server, keyspace, json!({"value": "x".repeat(16 << 10)})).await;
         let old = &copy(&server, keyspace).await["parts"][0]["value"];
@@ -251,7 +232,7 @@ async fn what_is_shown_in_full_can_be_edited() {
 
 #[tokio::test]
 async fn the_entry_that_was_compared_is_removed() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     write(&server, "redis", json!({"id": "5-3", "entry": ["a", "1"]})).await;
     let removal = json!({"part": "entry", "name": "5", "old": ["a", "1"]});
     assert_eq!(edit(&server, "redis", removal).await, 200);
@@ -260,14 +241,14 @@ async fn the_entry_that_was_compared_is_removed() {
 
 #[tokio::test]
 async fn an_edit_without_a_key_leaves_the_empty_key_alone() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let body = json!({"part": "value", "new": ["v"]}).to_string();
     assert_eq!(server.post("/v1/keys/redis", body).await.status, 400);
 }
 
 #[tokio::test]
 async fn an_unknown_outcome_does_not_advise_to_append_again() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     server.fake.script(Outcome::Unknown);
     let body = json!({"key": "k", "part": "item", "new": ["v"]}).to_string();
     let answer = server.post("/v1/keys/redis", body).await;
@@ -277,8 +258,7 @@ async fn an_unknown_outcome_does_not_advise_to_append_again() {
 
 #[tokio::test]
 async fn an_edited_field_keeps_its_own_deadline() {
-    let server = Server::start_upgraded().await;
-    server.fake.reset_partitions(CLUSTER_VERSION);
+    let server = Server::start().await;
     write(
         &server,
         "redis",

@@ -7,27 +7,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sterna_client::internal::Failure;
 use sterna_client::{Client, Error};
-use sterna_core::CLUSTER_VERSION;
 use sterna_transfer::feed::{Feed, START, is_of_replaced_keyspace};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::NodeHandle as _;
 use crate::api::fake::Fake;
 use crate::http::{Options, serve};
-use crate::node::MetadataChange;
 
 /// Serves a node until the returned tasks are dropped.
 async fn start(fake: &Arc<Fake>) -> (Client, JoinSet<()>) {
-    let raise = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version: CLUSTER_VERSION,
-    };
-    fake.change_metadata(raise, "ada".to_owned(), false)
-        .await
-        .unwrap();
-
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Client::new(&listener.local_addr().unwrap().to_string()).unwrap();
     let mut options = Options::default();

@@ -135,7 +135,7 @@ async fn invalid_listing_queries_are_refused() {
 
 #[tokio::test]
 async fn counters_sets_and_maps_are_listed() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let expected = [
         (
             "counter",
@@ -171,7 +171,7 @@ async fn counters_sets_and_maps_are_listed() {
 
 #[tokio::test]
 async fn a_cursor_belongs_to_listings_of_its_form() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     for n in 0..100 {
         let path = format!("/v1/kv/default/k{n}");
         server.put(&path, b"v").await;
@@ -185,29 +185,5 @@ async fn a_cursor_belongs_to_listings_of_its_form() {
         assert_eq!(other.code(), "bad_cursor", "{first}");
         let rest = server.get(&path(first)).await.json();
         assert_eq!(rest["items"].as_array().unwrap().len(), 99, "{first}");
-    }
-}
-
-/// During an upgrade, older nodes must not get requests that they cannot read.
-#[tokio::test]
-async fn new_listings_wait_for_the_end_of_an_upgrade() {
-    let server = Server::start().await;
-    for path in [
-        "kv/default?prefix=a",
-        "conflicts/default?prefix=a",
-        "set/default",
-    ] {
-        let path = format!("/v1/{path}");
-        let refused = server.get(&path).await;
-        assert_eq!(refused.refusal(), "503 unavailable");
-        assert!(refused.text().contains("`sterna upgrade finish`"));
-        assert!(server.fake.calls.lock().unwrap().is_empty());
-    }
-    for path in [
-        "/v1/kv/default",
-        "/v1/kv/default?prefix=",
-        "/v1/conflicts/default",
-    ] {
-        assert_eq!(server.get(path).await.status, 200, "{path}");
     }
 }

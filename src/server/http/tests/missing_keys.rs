@@ -3,16 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use sterna_core::CLUSTER_VERSION;
 
 use super::client::Server;
 use super::objects::redis;
-
-async fn start() -> Server {
-    let server = Server::start_upgraded().await;
-    server.fake.reset_partitions(CLUSTER_VERSION);
-    server
-}
 
 /// Sends records, and returns the status of each.
 async fn create(server: &Server, items: &Value) -> Vec<u64> {
@@ -27,7 +20,7 @@ async fn create(server: &Server, items: &Value) -> Vec<u64> {
 
 #[tokio::test]
 async fn a_key_that_is_created_between_the_check_and_the_transaction_stays() {
-    let server = start().await;
+    let server = Server::start().await;
     let fake = &server.fake;
     let items = json!([{"key": "raced", "value": "old"}, {"key": "other", "value": "old"}]);
 
@@ -51,7 +44,7 @@ async fn a_key_that_is_created_between_the_check_and_the_transaction_stays() {
 
 #[tokio::test]
 async fn a_key_with_records_of_several_types_is_not_created() {
-    let server = start().await;
+    let server = Server::start().await;
     let member = json!({"key": "k", "member": "m"});
 
     for other in [

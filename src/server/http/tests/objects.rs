@@ -4,48 +4,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::json;
-use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
+use sterna_core::evaluation::{Access, CommandBatch, Statement, Task, TaskOutcome};
 use sterna_core::{
     Duration, KeyspaceId, Operation, Outcome, Request, Session, Unavailable, WhenBehind,
 };
+use sterna_wire::resp::encode_all;
 
 use super::client::{Response, Server};
 use crate::api::NodeHandle as _;
-
-/// Runs tests with commands, as up to cluster version 6, and with typed requests.
-macro_rules! at_both_versions {
-    ($($test:ident),*) => {$(
-        mod $test {
-            #[tokio::test]
-            async fn version_6() {
-                super::$test(super::start(6).await).await;
-            }
-
-            #[tokio::test]
-            async fn newest_version() {
-                super::$test(super::start(sterna_core::CLUSTER_VERSION).await).await;
-            }
-        }
-    )*};
-}
-
-at_both_versions!(
-    values_are_strings,
-    conditions_compare_values,
-    counters_are_integers,
-    sets_have_members,
-    maps_are_hashes,
-    keys_of_other_types_are_refused_with_their_command,
-    what_has_no_meaning_is_refused,
-    batches_have_the_same_values,
-    listings_show_what_exists
-);
-
-async fn start(cluster_version: u16) -> Server {
-    let server = Server::start().await;
-    server.upgrade(cluster_version).await;
-    server
-}
 
 /// Runs a command as a Redis client, and returns the reply with spaces for line breaks.
 pub(super) async fn redis(server: &Server, command: &str) -> String {
@@ -64,7 +30,7 @@ pub(super) async fn redis(server: &Server, command: &str) -> String {
     let request = Request {
         region: None,
         keyspace: KeyspaceId::of("redis"),
-        operation: Operation::Evaluate(Box::new(batch)),
+        operation: Operation::Task(0, Box::new(Task::commands(batch))),
         consistency: None,
         session: Session::default(),
         fresh_as_of: None,
@@ -72,10 +38,10 @@ pub(super) async fn redis(server: &Server, command: &str) -> String {
         when_behind: WhenBehind::Refuse,
     };
     let outcome = server.fake.call(request, Duration::from_secs(1)).await;
-    let Outcome::Evaluated(TaskOutcome::Resp(reply)) = outcome else {
+    let Outcome::Evaluated(TaskOutcome::Replies(replies)) = outcome else {
         panic!("{outcome:?}");
     };
-    let reply = String::from_utf8(reply.to_vec()).unwrap();
+    let reply = String::from_utf8(encode_all(&replies, 2).to_vec()).unwrap();
     reply.trim_end().replace("\r\n", " ")
 }
 
@@ -94,7 +60,9 @@ async fn ok(server: &Server, line: &str) -> String {
     String::from_utf8(answer.body).unwrap()
 }
 
-async fn values_are_strings(server: Server) {
+#[tokio::test]
+async fn values_are_strings() {
+    let server = Server::start().await;
     let path = "/v1/kv/redis/k";
     assert_eq!(server.get(path).await.refusal(), "404 not_found");
     ok(&server, "PUT /v1/kv/redis/k 41").await;
@@ -125,7 +93,9 @@ async fn values_are_strings(server: Server) {
     assert_eq!(redis(&server, "GET k").await, "$1 v");
 }
 
-async fn conditions_compare_values(server: Server) {
+#[tokio::test]
+async fn conditions_compare_values() {
+    let server = Server::start().await;
     let absent = [("if-none-match", "*")];
     let put = send(&server, "PUT /v1/kv/redis/k one", &absent).await;
     assert_eq!(put.status, 204);
@@ -157,7 +127,9 @@ async fn conditions_compare_values(server: Server) {
     );
 }
 
-async fn counters_are_integers(server: Server) {
+#[tokio::test]
+async fn counters_are_integers() {
+    let server = Server::start().await;
     let path = "/v1/counter/redis/n";
     assert_eq!(server.get(path).await.json(), json!({"value": 0}));
     redis(&server, "SET n 40").await;
@@ -183,7 +155,9 @@ async fn counters_are_integers(server: Server) {
     assert_eq!(redis(&server, "GET n").await, "$4 milk");
 }
 
-async fn sets_have_members(server: Server) {
+#[tokio::test]
+async fn sets_have_members() {
+    let server = Server::start().await;
     ok(&server, r#"POST /v1/set/redis/s {"add":["a","b","c"]}"#).await;
     ok(
         &server,
@@ -238,7 +212,9 @@ async fn pages(server: &Server, kind: &str, items: &str, limit: usize) -> Vec<St
     }
 }
 
-async fn maps_are_hashes(server: Server) {
+#[tokio::test]
+async fn maps_are_hashes() {
+    let server = Server::start().await;
     let change = r#"POST /v1/map/redis/m {"put":{"name":"Ada","city":"x"},"add":{"visits":1}}"#;
     ok(&server, change).await;
     assert_eq!(redis(&server, "HINCRBY m visits 4").await, ":5");
@@ -269,7 +245,9 @@ async fn maps_are_hashes(server: Server) {
     assert_eq!(redis(&server, "EXISTS m").await, ":0");
 }
 
-async fn keys_of_other_types_are_refused_with_their_command(server: Server) {
+#[tokio::test]
+async fn keys_of_other_types_are_refused_with_their_command() {
+    let server = Server::start().await;
     for command in [
         "ZADD z 1 a",
         "RPUSH l a",
@@ -301,7 +279,9 @@ async fn keys_of_other_types_are_refused_with_their_command(server: Server) {
     assert_eq!(redis(&server, "EXISTS z").await, ":0");
 }
 
-async fn what_has_no_meaning_is_refused(server: Server) {
+#[tokio::test]
+async fn what_has_no_meaning_is_refused() {
+    let server = Server::start().await;
     for (line, header, refusal) in [
         (
             "PUT /v1/kv/redis/k v",
@@ -346,7 +326,9 @@ async fn what_has_no_meaning_is_refused(server: Server) {
     assert_eq!(server.get("/v1/kv/redis/k").await.status, 404);
 }
 
-async fn batches_have_the_same_values(server: Server) {
+#[tokio::test]
+async fn batches_have_the_same_values() {
+    let server = Server::start().await;
     redis(&server, "RPUSH list a").await;
     redis(&server, "INCR n").await;
     let items =
@@ -360,7 +342,9 @@ async fn batches_have_the_same_values(server: Server) {
     assert_eq!(answer.statuses(), [200, 404, 409]);
 }
 
-async fn listings_show_what_exists(server: Server) {
+#[tokio::test]
+async fn listings_show_what_exists() {
+    let server = Server::start().await;
     for number in 0..25 {
         redis(&server, &format!("SET user:{number} v{number}")).await;
     }

@@ -84,7 +84,7 @@ async fn web_pages_of_others_cannot_use_a_node_without_tokens() {
 }
 
 #[tokio::test]
-async fn a_plus_in_a_query_is_a_space_or_else_itself() {
+async fn a_plus_in_a_query_is_a_space() {
     let server = Server::start().await;
     let set = "/v1/set/default/s";
     let add = br#"{"add":["a b","c+d"]}"#;
@@ -93,7 +93,7 @@ async fn a_plus_in_a_query_is_a_space_or_else_itself() {
         ("a+b", true),
         ("a%20b", true),
         ("c%2Bd", true),
-        ("c+d", true),
+        ("c+d", false),
         ("c%20d", false),
         ("a%2Bb", false),
     ] {
@@ -104,11 +104,11 @@ async fn a_plus_in_a_query_is_a_space_or_else_itself() {
     let map = "/v1/map/default/m";
     let put = br#"{"put":{"a b":"1","a+b":"2","c+d e":"3"},"add":{"n+":4}}"#;
     assert_eq!(server.post(map, put).await.status, 204);
-    for (query, field) in [("a+b", "a b"), ("c+d%20e", "c+d e"), ("n+", "n+")] {
+    for (query, field) in [("a+b", "a b"), ("c%2Bd+e", "c+d e"), ("n%2B", "n+")] {
         let answer = server.get(&format!("{map}?field={query}")).await;
         assert_eq!(answer.json()["field"], field, "{query}");
     }
-    assert_eq!(server.get(&format!("{map}?field=x+y")).await.status, 404);
+    assert_eq!(server.get(&format!("{map}?field=n+")).await.status, 404);
 }
 
 #[tokio::test]

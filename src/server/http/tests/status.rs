@@ -32,11 +32,6 @@ async fn health_and_readiness_differ() {
     assert_eq!(status["ready"], false);
     assert_eq!(status["is_disk_low"], true);
 
-    let mut of_earlier_release: sterna_wire::status::FullStatus =
-        serde_json::from_value(status.clone()).unwrap();
-    of_earlier_release.is_disk_low = None;
-    assert!(of_earlier_release.is_disk_low());
-
     for (index, words) in [
         "7 of 8 partitions",
         "5 free bytes, fewer than `disk_low_bytes` = 9",
@@ -74,8 +69,8 @@ async fn status_lists_regions_nodes_and_counters() {
 
     let expected = json!({
         "cluster": "test", "region": "us", "node": "us-1", "ready": true, "not_ready": [], "warnings": [],
-        "partitions": 8, "available": 7, "leading": 6, "requests": 1, "level": 1, "level_known": CLUSTER_VERSION,
-        "peers": [{"node": "eu-1", "region": "eu", "up": true, "rtt_ms": 0.0, "level": 1}],
+        "partitions": 8, "available": 7, "leading": 6, "requests": 1, "level": CLUSTER_VERSION, "level_known": CLUSTER_VERSION,
+        "peers": [{"node": "eu-1", "region": "eu", "up": true, "rtt_ms": 0.0, "level": CLUSTER_VERSION}],
         "nodes": [
             {"node": "us-1", "region": "us", "zone": "a", "http": "127.0.0.1:1", "peer": "127.0.0.1:2"},
             {"node": "eu-1", "region": "eu", "zone": "a", "http": "127.0.0.1:1", "peer": "127.0.0.1:2"},

@@ -11,7 +11,7 @@ use sterna_client::Client;
 use sterna_command::{Exit, RunningCommand};
 use sterna_core::evaluation::Task;
 use sterna_core::tables::{FillId, FillTask, TableTask};
-use sterna_core::{CLUSTER_VERSION, Operation, Outcome, Unavailable};
+use sterna_core::{Operation, Outcome, Unavailable};
 use sterna_test_fake::{assert_contains, capture};
 use sterna_wire::change_record::{ChangeRecord, NewestTables};
 use tokio::net::TcpListener;
@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use crate::api::NodeHandle as _;
 use crate::api::fake::Fake;
 use crate::http::{Options, serve};
-use crate::node::MetadataChange;
 
 #[derive(clap::Parser)]
 enum Command {
@@ -53,19 +52,7 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
-        Self::at(CLUSTER_VERSION).await
-    }
-
-    async fn at(cluster_version: u16) -> Self {
         let fake = Fake::with_tables().alone();
-        fake.reset_partitions(cluster_version);
-        let raise = MetadataChange::Raise {
-            epoch: 0,
-            cluster_version,
-        };
-        fake.change_metadata(raise, "ada".to_owned(), false)
-            .await
-            .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (mut options, mut server) = (Options::default(), JoinSet::new());
@@ -434,13 +421,7 @@ async fn the_largest_item_comes_back_through_an_export() {
 
 #[tokio::test]
 async fn a_restore_has_the_last_generation_and_replaces_only_what_is_asked() {
-    // Version 8 has no fills.
-    for cluster_version in [8, CLUSTER_VERSION] {
-        check_restores(Setup::at(cluster_version).await).await;
-    }
-}
-
-async fn check_restores(setup: Setup) {
+    let setup = Setup::new().await;
     let backup = "backup @b";
     let restore = |options| format!("restore @b -k wide{options}");
     setup
@@ -568,7 +549,7 @@ async fn backups_have_the_old_table_until_the_switch_and_then_the_whole_new_one(
 }
 
 #[tokio::test]
-async fn a_step_of_a_fill_needs_its_records_and_cluster_version_9() {
+async fn a_step_of_a_fill_needs_its_records() {
     let setup = Setup::new().await;
     let records = [put("a", 1), define("orders"), drop_table()];
     assert_eq!(
@@ -586,14 +567,12 @@ async fn a_step_of_a_fill_needs_its_records_and_cluster_version_9() {
         [400, 412, 400]
     );
 
-    let earlier = Setup::at(8).await;
     for (query, problem) in [
         ("fill=7", "together with a `step`"),
         ("fill=7&step=end", "begin, items"),
-        ("fill=7&step=begin", "upgrade finish"),
     ] {
         let path = format!("/v1/changes/wide?{query}");
-        let reply = earlier
+        let reply = setup
             .client
             .post_items(&path, &[&define("orders").to_string()])
             .await;
@@ -675,26 +654,24 @@ async fn a_full_backup_between_the_switches_of_two_partitions_has_the_whole_tabl
 
 #[tokio::test]
 async fn a_restore_names_a_refused_item_and_brings_back_the_others() {
-    for cluster_version in [8, CLUSTER_VERSION] {
-        let setup = Setup::at(cluster_version).await;
-        setup.write(&[put("a", 1), put("b", 2)]).await;
-        setup.succeed("backup @b", "").await;
+    let setup = Setup::new().await;
+    setup.write(&[put("a", 1), put("b", 2)]).await;
+    setup.succeed("backup @b", "").await;
 
-        let folders = fs::read_dir(setup.dir.path().join("b")).unwrap();
-        let mut files = folders.map(|it| it.unwrap().path().join("wide.0001.ndjson.zst"));
-        let file = files.find(|it| it.exists()).unwrap();
-        let text = zstd::decode_all(fs::File::open(&file).unwrap()).unwrap();
-        let text = String::from_utf8(text)
-            .unwrap()
-            .replace(r#""N":"2""#, r#""N":"x""#);
-        fs::write(file, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
+    let folders = fs::read_dir(setup.dir.path().join("b")).unwrap();
+    let mut files = folders.map(|it| it.unwrap().path().join("wide.0001.ndjson.zst"));
+    let file = files.find(|it| it.exists()).unwrap();
+    let text = zstd::decode_all(fs::File::open(&file).unwrap()).unwrap();
+    let text = String::from_utf8(text)
+        .unwrap()
+        .replace(r#""N":"2""#, r#""N":"x""#);
+    fs::write(file, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
 
-        let report = r#"not restored: key "orders/b/7""#;
-        setup
-            .expect(Some(Exit::Negative), "restore @b -k wide --replace", report)
-            .await;
-        assert_eq!(setup.items("wide", "orders").await, "a1");
-    }
+    let report = r#"not restored: key "orders/b/7""#;
+    setup
+        .expect(Some(Exit::Negative), "restore @b -k wide --replace", report)
+        .await;
+    assert_eq!(setup.items("wide", "orders").await, "a1");
 }
 
 /// Switches `orders` only in the deciding partition.
@@ -1025,30 +1002,26 @@ async fn an_import_of_items_says_what_its_user_may_not_have_meant() {
     }
 }
 
-/// Release 0.4.0 counted a repeated header as a record. Neither import may write `a` or `b` again, or leave out `c`.
+/// A repeated header is no record. The import must not write `a` or `b` again, or leave out `c`.
 #[tokio::test]
 async fn an_import_of_items_resumes_after_a_repeated_header() {
     let text = "id,n\na,7\nid,n\nb,7\nc,7\n";
-    let of_last_release =
-        json!({"records": 3, "written": 3, "replaced": 0, "errors": 0, "errors_bytes": 0});
-    let of_this_release = json!({"records": 2, "written": 2, "replaced": 0, "errors": 0,
+    let progress = json!({"records": 2, "written": 2, "replaced": 0, "errors": 0,
         "errors_bytes": 0, "skips_headers": true});
 
-    for progress in [of_last_release, of_this_release] {
-        let setup = Setup::new().await;
-        let layout = json!({"key": "", "table": "orders"});
-        let job = json!({"keyspace": "wide", "layout": layout, "file_bytes": text.len()});
-        let checkpoint = json!([job, progress]).to_string();
-        setup.file("items.csv", text);
-        setup.file("items.csv.sterna-import", &checkpoint);
+    let setup = Setup::new().await;
+    let layout = json!({"key": "", "table": "orders"});
+    let job = json!({"keyspace": "wide", "layout": layout, "file_bytes": text.len()});
+    let checkpoint = json!([job, progress]).to_string();
+    setup.file("items.csv", text);
+    setup.file("items.csv.sterna-import", &checkpoint);
 
-        let command = "import @items.csv -k wide --table orders --resume";
-        setup.succeed(command, "0 errors").await;
+    let command = "import @items.csv -k wide --table orders --resume";
+    setup.succeed(command, "0 errors").await;
 
-        let wanted = json!([{"id": {"S": "c"}, "n": {"N": "7"}}]);
-        let found = setup.call("Scan", json!({})).await;
-        assert_eq!(found["Items"], wanted, "{progress}");
-    }
+    let wanted = json!([{"id": {"S": "c"}, "n": {"N": "7"}}]);
+    let found = setup.call("Scan", json!({})).await;
+    assert_eq!(found["Items"], wanted);
 }
 
 #[tokio::test]
@@ -1107,7 +1080,7 @@ fn define_with_multi_attribute_key(table: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_multi_attribute_key_is_restored_and_imported_but_not_before_cluster_version_11() {
+async fn a_multi_attribute_key_is_restored_and_imported() {
     let in_users = |record| with(record, "key", "users");
     let source = Setup::new().await;
     let records = [
@@ -1132,27 +1105,19 @@ async fn a_multi_attribute_key_is_restored_and_imported_but_not_before_cluster_v
         let page = target.client.call_dynamodb("wide", "Query", &query).await;
         assert_eq!(page.unwrap()["Items"], json!([item("b", 9), item("a", 10)]));
     }
-
-    let earlier = Setup::at(10).await;
-    earlier.write(&[put("kept", 1)]).await;
-    earlier.expect(None, &restore, "multi-attribute key").await;
-    assert_eq!(earlier.post("wide", &records[..1]).await, [400]);
-    assert_eq!(earlier.items("wide", "orders").await, "kept1");
 }
 
 #[tokio::test]
-async fn a_mirror_takes_a_multi_attribute_key_or_stays_as_it_is() {
-    for (cluster_version, status, items) in [(10, 400, "old1"), (11, 204, "new2")] {
-        let setup = Setup::at(cluster_version).await;
-        let send = async |generation: u64, records: [Value; 2]| {
-            let stamped = records.map(|it| with(it, "generation", generation));
-            setup.post("tables?mirror=true", &stamped).await
-        };
+async fn a_mirror_takes_a_multi_attribute_key() {
+    let setup = Setup::new().await;
+    let send = async |generation: u64, records: [Value; 2]| {
+        let stamped = records.map(|it| with(it, "generation", generation));
+        setup.post("tables?mirror=true", &stamped).await
+    };
 
-        assert_eq!(send(1, [define("orders"), put("old", 1)]).await, [204; 2]);
+    assert_eq!(send(1, [define("orders"), put("old", 1)]).await, [204; 2]);
 
-        let next = [define_with_multi_attribute_key("orders"), put("new", 2)];
-        assert_eq!(send(2, next).await, [status; 2]);
-        assert_eq!(setup.items("tables", "orders").await, items);
-    }
+    let next = [define_with_multi_attribute_key("orders"), put("new", 2)];
+    assert_eq!(send(2, next).await, [204; 2]);
+    assert_eq!(setup.items("tables", "orders").await, "new2");
 }

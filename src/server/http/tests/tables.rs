@@ -1,7 +1,6 @@
 //! The endpoint for clients of DynamoDB: keyspaces, tokens, retries and limits.
 
 use serde_json::{Value, json};
-use sterna_core::CLUSTER_VERSION;
 use sterna_placement::{AccessToken, Permission};
 
 use super::super::{HttpLimits, Options, Security};
@@ -17,9 +16,7 @@ const SIGNED: (&str, &str) = (
 );
 
 async fn start(options: Options) -> Server {
-    let server = Server::start_for(Fake::with_tables(), options).await;
-    server.upgrade(CLUSTER_VERSION).await;
-    server
+    Server::start_for(Fake::with_tables(), options).await
 }
 
 /// A client of the table `orders`, with its path and further headers.
@@ -377,7 +374,7 @@ async fn a_request_may_be_compressed_within_the_usual_limit() {
     ];
     for (body, expected) in [
         (gzip("{}"), "Streams"),
-        (b"{}".to_vec(), "Streams"),
+        (b"{}".to_vec(), "leave out Content-Encoding"),
         // The slices end at each place within a member.
         ([gzip(" ").repeat(20_000), gzip("{}")].concat(), "Streams"),
         ([gzip("").repeat(20_000), gzip("{}")].concat(), "Streams"),
@@ -394,6 +391,21 @@ async fn a_request_may_be_compressed_within_the_usual_limit() {
             .await
             .json();
         assert!(reply.to_string().contains(expected), "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_header_says_whether_a_request_is_compressed() {
+    let server = start(Options::default()).await;
+
+    for (encoding, status) in [("identity", 200), ("deflate", 400), ("br", 400)] {
+        let headers = [
+            ("x-amz-target", "DynamoDB_20120810.ListTables"),
+            ("content-encoding", encoding),
+        ];
+        let mut client = server.client().await;
+        let response = client.request("POST", WIDE, &headers, "{}").await;
+        assert_eq!(response.status, status, "{encoding}");
     }
 }
 

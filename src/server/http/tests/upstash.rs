@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sterna_core::evaluation::TaskOutcome;
-use sterna_core::{CLUSTER_VERSION, Limits, Outcome, RegionId, Session, Timestamp, Unavailable};
+use sterna_core::evaluation::{Reply, TaskOutcome};
+use sterna_core::{Limits, Outcome, RegionId, Session, Timestamp, Unavailable};
 use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_placement::Permission::{Read, WriteData};
 use sterna_placement::{AccessToken, Keyspace, MergePolicy};
@@ -28,9 +28,7 @@ async fn start_alone(change: impl FnOnce(&mut Keyspace)) -> Server {
         keyspace.merge = MergePolicy::Redis;
         change(keyspace);
     });
-    let server = Server::start_for(fake, Options::default()).await;
-    server.upgrade(CLUSTER_VERSION).await;
-    server
+    Server::start_for(fake, Options::default()).await
 }
 
 /// The body for commands that are separated by `|`.
@@ -87,7 +85,7 @@ fn call_count(server: &Server) -> usize {
 
 #[tokio::test]
 async fn replies_have_the_types_of_resp2() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
 
     for (command, expected) in [
         ("PING", json!("PONG")),
@@ -113,7 +111,7 @@ async fn replies_have_the_types_of_resp2() {
 
 #[tokio::test]
 async fn arguments_keep_their_text_and_a_wrong_one_fails_only_its_command() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let commands = r#"[
         ["RPUSH", "l", 12345678901234567890123, -1.50, true, "\u00fc\n"],
         ["SET", "half", "\ud83d"],
@@ -129,7 +127,7 @@ async fn arguments_keep_their_text_and_a_wrong_one_fails_only_its_command() {
 
 #[tokio::test]
 async fn base64_covers_all_strings_but_errors_and_a_plain_ok() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     server.put("/v1/kv/redis/bytes", b"\xff\x00").await;
     let commands =
         "SET k OK|GET k|MGET k bytes none|EVAL return{{redis.status_reply('OK')},7} 0|INCR k";
@@ -180,7 +178,7 @@ async fn a_transaction_runs_whole_or_not_at_all() {
 
 #[tokio::test]
 async fn scripts_may_allow_key_locking_and_outlast_their_request() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let load = async |flag: &str| {
         let script = format!("#!lua flags={flag}\nreturn redis.call('INCR', KEYS[1])");
         let command = json!(["SCRIPT", "LOAD", script]);
@@ -196,7 +194,7 @@ async fn scripts_may_allow_key_locking_and_outlast_their_request() {
 
 #[tokio::test]
 async fn commands_that_need_a_connection_are_refused() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let commands = "SELECT 1|WATCH k|MULTI|SUBSCRIBE c|AUTH secret|CONFIG GET hz|BLPOP l 0|XREAD BLOCK 0 STREAMS s $";
 
     for command in commands.split('|') {
@@ -209,7 +207,7 @@ async fn commands_that_need_a_connection_are_refused() {
 
 #[tokio::test]
 async fn only_a_post_with_a_body_runs_commands() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let command = body(SINGLE, "INCR n");
 
     for method in ["GET", "PUT", "DELETE", "OPTIONS"] {
@@ -305,7 +303,7 @@ async fn refuse_after_ends_the_retries_of_the_whole_request() {
 
 #[tokio::test]
 async fn the_sync_token_is_a_session_token_with_the_writes() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let first = send_with(&server, SINGLE, ("upstash-sync-token", ""), "GET k").await;
     assert_eq!(
         (first.status, first.header("upstash-sync-token")),
@@ -326,8 +324,8 @@ async fn the_sync_token_is_a_session_token_with_the_writes() {
 
 #[tokio::test]
 async fn a_write_is_confirmed_with_a_token_even_if_its_leader_fails_just_after_it() {
-    let server = Server::start_upgraded().await;
-    let written = TaskOutcome::Resp("+OK\r\n".into());
+    let server = Server::start().await;
+    let written = TaskOutcome::Replies(vec![Reply::OK]);
     server.fake.script(Outcome::Evaluated(written));
     (0..1000).for_each(|_| server.fake.script(NO_LEADER));
 
@@ -349,7 +347,7 @@ async fn a_write_is_confirmed_with_a_token_even_if_its_leader_fails_just_after_i
 
 #[tokio::test]
 async fn no_command_runs_before_the_region_has_caught_up() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let eu = RegionId::of("eu");
     let mut session = Session::default();
     session.see(
@@ -374,7 +372,6 @@ async fn no_command_runs_before_the_region_has_caught_up() {
 #[tokio::test]
 async fn commands_keep_to_the_access_token() {
     let server = access::server().await;
-    server.upgrade(CLUSTER_VERSION).await;
     let both = || token(&[Read, WriteData]);
     let prefixed = AccessToken {
         prefix: Some("cart:".to_owned()),
@@ -443,7 +440,6 @@ async fn commands_keep_to_the_access_token() {
 #[tokio::test]
 async fn each_command_counts_for_the_rate() {
     let server = access::server().await;
-    server.upgrade(CLUSTER_VERSION).await;
     let limited = AccessToken {
         requests_per_second: Some(10),
         ..token(&[Read])
@@ -478,7 +474,6 @@ async fn refused_commands_and_flushes_are_audited_without_their_arguments() {
         ..Options::default()
     };
     let server = Server::start_with(Limits::default(), options).await;
-    server.upgrade(CLUSTER_VERSION).await;
     access::add(&server, "app", token(&[Read, WriteData])).await;
 
     let bearer = ("authorization", "Bearer sterna.app.1");
@@ -511,7 +506,6 @@ async fn a_flush_ends_and_is_audited_although_its_client_hangs_up() {
         ..Options::default()
     };
     let server = Server::start_with(Limits::default(), options).await;
-    server.upgrade(CLUSTER_VERSION).await;
     run(&server, SINGLE, "SET k v").await;
 
     server.fake.is_blocked.store(true, Ordering::SeqCst);
@@ -537,7 +531,7 @@ async fn a_flush_ends_and_is_audited_although_its_client_hangs_up() {
 
 #[tokio::test]
 async fn a_long_error_is_cut_short_and_never_says_that_a_command_has_run() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let commands = format!("XGROUP {}{}", "x".repeat(1 << 20), "|SET k v".repeat(99));
 
     let response = send(&server, TRANSACTION, &commands).await;
@@ -547,7 +541,7 @@ async fn a_long_error_is_cut_short_and_never_says_that_a_command_has_run() {
 
 #[tokio::test]
 async fn a_request_has_at_most_10000_commands() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     let commands = |count| vec!["INCR n"; count].join("|");
 
     let refused = send(&server, PIPELINE, &commands(10_001)).await;
@@ -560,7 +554,7 @@ async fn a_request_has_at_most_10000_commands() {
 
 #[tokio::test]
 async fn the_commands_of_a_request_take_at_most_16_mib() {
-    let server = Server::start_upgraded().await;
+    let server = Server::start().await;
     // Each of the two arguments counts with 32 more bytes.
     let longest = COMMAND_BYTES_MAX - "NOSUCH".len() - 64;
     let command = |bytes| format!("NOSUCH {}", "v".repeat(bytes));
@@ -586,7 +580,6 @@ async fn long_replies_are_left_out_of_a_full_response_but_short_ones_are_not() {
             ..Options::default()
         };
         let server = Server::start_with(Limits::default(), options).await;
-        server.upgrade(CLUSTER_VERSION).await;
         let value = "v".repeat((1 << 20) - 1);
         assert_eq!(
             run(&server, SINGLE, &format!("SET k {value}")).await,
@@ -609,17 +602,12 @@ async fn long_replies_are_left_out_of_a_full_response_but_short_ones_are_not() {
 
 #[tokio::test]
 async fn a_node_that_cannot_serve_refuses_the_request() {
-    let earlier = Server::start().await;
-    let response = send(&earlier, SINGLE, "INCR n").await;
-    assert_eq!(refusal(&response), "503 unavailable");
-    assert!(response.text().contains("sterna upgrade finish"));
-
-    let overloaded = Server::start_upgraded().await;
+    let overloaded = Server::start().await;
     overloaded.fake.is_full.store(true, Ordering::SeqCst);
     assert_eq!(
         refusal(&send(&overloaded, SINGLE, "INCR n").await),
         "429 overloaded"
     );
 
-    assert_eq!([&earlier, &overloaded].map(call_count), [0, 0]);
+    assert_eq!(call_count(&overloaded), 0);
 }

@@ -32,20 +32,15 @@ pub(crate) enum AllKeysCommand {
 
 impl AllKeysCommand {
     /// `None` for other commands, and for invalid ones, which are refused later. `name` is lowercase.
-    pub(crate) fn of<N: NodeHandle>(
-        name: &[u8],
-        command: &[Bytes],
-        state: &ClientState,
-        api: &Api<N>,
-    ) -> Option<Self> {
-        if let Some(on_keys) = KeysCommand::of(name, command, &state.caller, api) {
+    pub(crate) fn of(name: &[u8], command: &[Bytes], state: &ClientState) -> Option<Self> {
+        if let Some(on_keys) = KeysCommand::of(name, command, &state.caller) {
             return Some(Self::Keys(on_keys));
         }
         match (name, command.get(1..)?) {
             (b"info", _) if limits::refusal("info", command).is_some() => None,
             (b"info", sections)
                 if info::is_wanted("regions", sections)
-                    || info::is_wanted("keyspace", sections) && can_count(&state.caller, api) =>
+                    || info::is_wanted("keyspace", sections) && can_count(&state.caller) =>
             {
                 Some(Self::Info(sections.to_vec()))
             }
@@ -69,18 +64,17 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
     /// `INFO`, with the sections that need other nodes.
     pub(crate) async fn info(&mut self, sections: &[Bytes], api: &Api<N>) -> Result<Reply, Error> {
         let is_named = |section: &Bytes| section.eq_ignore_ascii_case(b"keyspace");
-        let counts =
-            if !info::is_wanted("keyspace", sections) || !can_count(&self.state.caller, api) {
-                Counts::new()
-            } else if sections.iter().any(is_named) {
-                let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
-                self.key_pager(api)
-                    .count(|counts| all(counts) >= INFO_COUNTED_MAX)
-                    .await?
-            } else {
-                let sample = timeout(INFO_TIMEOUT, self.key_pager(api).count(|_| true)).await;
-                sample.ok().and_then(Result::ok).unwrap_or_default()
-            };
+        let counts = if !info::is_wanted("keyspace", sections) || !can_count(&self.state.caller) {
+            Counts::new()
+        } else if sections.iter().any(is_named) {
+            let all = |counts: &Counts| counts.values().map(|it| it.keys).sum::<u64>();
+            self.key_pager(api)
+                .count(|counts| all(counts) >= INFO_COUNTED_MAX)
+                .await?
+        } else {
+            let sample = timeout(INFO_TIMEOUT, self.key_pager(api).count(|_| true)).await;
+            sample.ok().and_then(Result::ok).unwrap_or_default()
+        };
         let regions = if info::is_wanted("regions", sections) {
             self.server.regions_info(api).await
         } else {

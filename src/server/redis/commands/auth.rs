@@ -1,7 +1,7 @@
 //! `AUTH` and `HELLO`: the password is an access token, and the user name may choose a keyspace.
 
 use bytes::Bytes;
-use sterna_evaluator::{Reply, parse_integer};
+use sterna_evaluator::{REDIS_VERSION, Reply, parse_integer};
 
 use crate::api::commands::{failure, is_retryable, slots_of};
 use crate::api::{Api, Caller, Error, ErrorKind, NodeHandle};
@@ -10,7 +10,6 @@ use crate::redis::connection::client_state::ClientState;
 use crate::redis::reply::error;
 
 use super::client::{BAD_NAME, is_valid_name};
-use super::redis_version;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// Every token is longer than this.
@@ -167,7 +166,7 @@ impl ClientState {
         let id = i64::try_from(self.record.id).unwrap_or(i64::MAX);
         Reply::Map(vec![
             (text("server"), text("redis")),
-            (text("version"), text(redis_version(api))),
+            (text("version"), text(REDIS_VERSION)),
             (text("proto"), Reply::Integer(i64::from(protocol))),
             (text("id"), Reply::Integer(id)),
             (text("mode"), text(self.slots.port.mode())),

@@ -1,7 +1,6 @@
 //! Dispatches the endpoint's commands that must wait for other nodes. Each is the only statement of its pipeline.
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_core::evaluation::{Reply, Statement};
 use sterna_evaluator::permission_refusal;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,7 +28,7 @@ pub(crate) enum DistributedCommand {
 
 impl DistributedCommand {
     /// `None` for any other command. `name` is lowercase.
-    pub(crate) fn of<N: NodeHandle>(name: &[u8], command: &[Bytes], api: &Api<N>) -> Option<Self> {
+    pub(crate) fn of(name: &[u8], command: &[Bytes]) -> Option<Self> {
         match name {
             b"sterna.wait" => Some(Self::Wait),
             b"sterna.session" => Some(Self::Session),
@@ -38,9 +37,7 @@ impl DistributedCommand {
                 matches!(&*subcommand, b"kill" | b"list" | b"tracking" | b"unblock")
                     .then_some(Self::Client)
             }
-            b"config" => (Feature::Notifications.is_in(api.node.revision().cluster_version)
-                && config::concerns(NOTIFICATIONS, command.get(1..)?))
-            .then_some(Self::Config),
+            b"config" => config::concerns(NOTIFICATIONS, command.get(1..)?).then_some(Self::Config),
             _ => None,
         }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use sterna_core::node::TopicKind;
+use sterna_evaluator::REDIS_VERSION;
 use tokio::time::Instant;
 
 use crate::api::{Api, NodeHandle};
@@ -13,8 +14,6 @@ use crate::node::processor_time;
 use crate::redis::connection::client_state::ClientState;
 use crate::redis::routing::cluster::redis_id;
 use crate::redis::{Port, RedisServer, address};
-
-use super::redis_version;
 
 const SECTIONS: [&str; 13] = [
     "server",
@@ -93,7 +92,7 @@ impl<N: NodeHandle> RedisServer<N> {
                     .filter(|_| port == Port::Cluster)
                     .unwrap_or(address(api));
                 let tcp_port = address.rsplit(':').next().unwrap_or_default();
-                add("redis_version", &redis_version(api));
+                add("redis_version", &REDIS_VERSION);
                 add("redis_git_sha1", &"00000000");
                 add("redis_git_dirty", &0);
                 add("redis_mode", &port.mode());

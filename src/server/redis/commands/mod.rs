@@ -23,7 +23,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_evaluator::{ByName, RedisVersion, Reply, parse_integer};
+use sterna_evaluator::{ByName, Reply, parse_integer};
 use sterna_placement::Keyspace;
 
 use crate::api::commands::wrong_arity;
@@ -33,11 +33,6 @@ use super::RedisServer;
 use super::connection::client_state::ClientState;
 use super::reply::{bulk, encoded, error, unknown_subcommand, verbatim};
 use super::routing::cluster;
-
-/// The Redis version that the endpoint reports.
-fn redis_version<N: NodeHandle>(api: &Api<N>) -> &'static str {
-    RedisVersion::of(api.node.revision().cluster_version).text
-}
 
 /// Where in a pipeline a command may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use sterna_core::{Feature, NodeId};
+use sterna_core::NodeId;
 use sterna_evaluator::{Reply, parse_integer};
 
 use crate::api::{Api, NodeHandle, Privilege, Reservation};
@@ -49,14 +49,6 @@ impl ClientState {
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
         let filter = self.kill_filter(options)?;
-        if filter.age_min_s.is_some()
-            && !Feature::FieldDeadlines.is_in(api.node.revision().cluster_version)
-        {
-            return Err(error(
-                "ERR MAXAGE needs cluster version 9: type `sterna upgrade finish`",
-            ));
-        }
-
         let request = PeerRequest::Kill(filter);
         let mut count = 0;
         // This node comes last, because the client may kill itself.

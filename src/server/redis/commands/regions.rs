@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sterna_core::{Feature, RegionId, Session};
+use sterna_core::{RegionId, Session};
 use sterna_evaluator::{Reply, parse_integer};
 use sterna_placement::Keyspace;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -99,11 +99,6 @@ impl<N: NodeHandle, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<'_, N, 
         arguments: &[Bytes],
         api: &Api<N>,
     ) -> Result<Reply, Reply> {
-        if !Feature::Tasks.is_in(api.node.revision().cluster_version) {
-            return Err(error(
-                "ERR STERNA.SESSION is available after `sterna upgrade finish`",
-            ));
-        }
         let (token, timeout) = match arguments {
             [] => (None, SESSION_WAIT),
             [token] => (Some(token), SESSION_WAIT),

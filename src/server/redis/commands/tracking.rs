@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use sterna_core::Feature;
 use sterna_evaluator::{Reply, ScriptUse, find, keys, parse_integer};
 use tokio::time::timeout;
 
@@ -78,11 +77,6 @@ impl ClientState {
         }
         if !is_on {
             return Err(error("ERR syntax error"));
-        }
-        if !Feature::Tracking.is_in(api.node.revision().cluster_version) {
-            return Err(error(
-                "ERR CLIENT TRACKING is available after `sterna upgrade finish`",
-            ));
         }
         let keyspace = api
             .keyspace_for(&self.caller, "client tracking", Privilege::Read)?

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sterna_core::Session;
 use sterna_core::evaluation::{CommandBatch, Statement, WatchedKey};
 use sterna_core::node::View;
-use sterna_core::{Feature, Session};
 use sterna_dispatch::{BlockTimeout, COMMAND_BYTES_MAX, CROSS_SLOT, Slots, block_timeout};
 use sterna_evaluator::{Reply, check, permission_refusal};
 use tokio::time::Instant;
@@ -222,18 +222,10 @@ impl ClientState {
         let name = lowercase(&command, &mut buffer);
         let is_usage = |what: &Bytes| what.eq_ignore_ascii_case(b"usage");
         let needs_data = name == b"memory" && command.get(1).is_some_and(is_usage);
-        let changes_database = matches!(name, b"move" | b"select") && self.transaction.is_some();
-        if changes_database
-            && !Feature::SelectInTransaction.is_in(api.node.revision().cluster_version)
-        {
-            let text =
-                "ERR MOVE and SELECT are available in a transaction after `sterna upgrade finish`";
-            return self.refuse(text.into(), pipeline);
-        }
         let may_use_data = !self.needs_auth() && !self.is_in_subscriber_mode();
         if may_use_data
             && self.transaction.is_none()
-            && let Some(all_keys) = AllKeysCommand::of(name, &command, self, api)
+            && let Some(all_keys) = AllKeysCommand::of(name, &command, self)
         {
             pipeline.last_kind = StatementKind::AllKeys(all_keys);
             return pipeline.push(self.statement(command));
@@ -253,7 +245,7 @@ impl ClientState {
             } else if let Some(text) = limits::refusal(local.name, &command) {
                 self.refuse(text, pipeline);
             } else if self.transaction.is_some() && !NOT_QUEUED.contains(&local.name) {
-                // Leaders of earlier releases do not know `SPUBLISH`.
+                // A leader could publish to a shard channel, too, but only the endpoint can count its subscribers for the reply.
                 if matches!(name, b"info" | b"pubsub" | b"slowlog" | b"spublish") {
                     self.postpone(command, pipeline);
                 } else if sterna_evaluator::find(name).is_some() {
@@ -262,7 +254,7 @@ impl ClientState {
                     let text = format!("ERR '{}' is not available in a transaction", local.name);
                     self.refuse(text.into(), pipeline);
                 }
-            } else if let Some(distributed) = DistributedCommand::of(name, &command, api) {
+            } else if let Some(distributed) = DistributedCommand::of(name, &command) {
                 pipeline.last_kind = StatementKind::Distributed(distributed);
                 pipeline.push(self.statement(command));
             } else {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use sterna_dispatch::COMMAND_BYTES_MAX;
 use sterna_evaluator::parse_integer;
 
@@ -225,9 +226,9 @@ fn split(line: &[u8]) -> Option<Vec<Bytes>> {
 /// Decodes an escape sequence after its backslash. Returns the byte and the remaining text.
 fn escaped(text: &[u8]) -> Option<(u8, &[u8])> {
     if let [b'x', high, low, rest @ ..] = text
-        && let (Some(high), Some(low)) = (hex(*high), hex(*low))
+        && let Ok([byte]) = HEXLOWER_PERMISSIVE.decode(&[*high, *low]).as_deref()
     {
-        return Some((high * 16 + low, rest));
+        return Some((*byte, rest));
     }
     let (byte, rest) = text.split_first()?;
     let byte = match byte {
@@ -239,9 +240,4 @@ fn escaped(text: &[u8]) -> Option<(u8, &[u8])> {
         other => *other,
     };
     Some((byte, rest))
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    let value = char::from(digit).to_digit(16)?;
-    u8::try_from(value).ok()
 }

@@ -1,7 +1,7 @@
 //! Access tokens.
 
-use sterna_core::evaluation::TaskOutcome;
-use sterna_core::{CLUSTER_VERSION, Outcome};
+use sterna_core::Outcome;
+use sterna_core::evaluation::{Reply, TaskOutcome};
 use sterna_placement::Permission::{Admin, Read, Write, WriteData};
 use sterna_placement::{AccessToken, Permission};
 use sterna_wire::hash_token;
@@ -71,12 +71,6 @@ async fn the_commands_of_the_endpoint_keep_to_the_token() {
 #[tokio::test]
 async fn a_refusal_names_the_command_that_was_sent_and_the_permission() {
     let server = Server::start_with(Connections::default(), true).await;
-    let raise = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version: CLUSTER_VERSION,
-    };
-    server.change(raise).await;
-    server.fake.reset_partitions(CLUSTER_VERSION);
 
     let mut application = client_with(&server, "a", token("a", &[Read, WriteData])).await;
     let mut reader = client_with(&server, "r", token("r", &[Read])).await;
@@ -134,7 +128,7 @@ async fn a_command_that_waits_ends_with_its_token() {
         server.fake.script(SEND_AGAIN);
         server
             .fake
-            .script(Outcome::Evaluated(TaskOutcome::Resp("+data\r\n".into())));
+            .script(Outcome::Evaluated(TaskOutcome::Replies(vec![Reply::OK])));
         server.hold();
         client.send(command(words)).await;
         server.held().await;

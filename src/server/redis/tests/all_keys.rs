@@ -1,18 +1,10 @@
 //! Commands on all keys.
 
-use sterna_core::CLUSTER_VERSION;
-
 use super::client::Server;
-use crate::node::MetadataChange;
 
 #[tokio::test]
 async fn keys_are_listed_and_counted_in_steps() {
     let server = Server::start().await;
-    let raise = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version: CLUSTER_VERSION,
-    };
-    server.change(raise).await;
     let mut client = server.client().await;
     let pairs: String = (0..3_500).map(|number| format!(" k{number} v")).collect();
     for command in [

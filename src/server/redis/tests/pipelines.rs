@@ -1,7 +1,7 @@
 //! What is sent together, transactions, and commands that wait.
 
-use sterna_core::evaluation::TaskOutcome;
-use sterna_core::{Operation, Outcome};
+use sterna_core::Outcome;
+use sterna_core::evaluation::{Reply, TaskOutcome};
 
 use super::client::{NO_LEADER, OVERLOADED, SEND_AGAIN, Server, command, connect, pipeline};
 
@@ -17,7 +17,7 @@ async fn a_pipeline_costs_one_trip() {
     }
     assert_eq!(server.fake.calls.lock().unwrap().len(), 1);
     let (request, _) = server.fake.take_call();
-    let Operation::Evaluate(batch) = request.operation else {
+    let Some(batch) = request.operation.batch() else {
         panic!("{request:?}");
     };
     assert_eq!(batch.statements.len(), 16);
@@ -84,9 +84,8 @@ async fn a_command_that_waits_is_sent_again_until_its_timeout() {
     let (server, mut client) = connect().await;
     server.fake.script(SEND_AGAIN);
     server.fake.script(SEND_AGAIN);
-    server.fake.script(Outcome::Evaluated(TaskOutcome::Resp(
-        "*2\r\n$1\r\na\r\n$1\r\nb\r\n".into(),
-    )));
+    let popped = TaskOutcome::Replies(vec![Reply::bulks(["a".into(), "b".into()])]);
+    server.fake.script(Outcome::Evaluated(popped));
     client.send(command("BLPOP list 0")).await;
     client.send(command("PING")).await;
     assert_eq!(client.reply().await, "*2|$1|a|$1|b|");
@@ -109,14 +108,6 @@ async fn errors_say_whether_the_command_may_take_effect() {
     // While the node has too much to do, the command waits.
     server.fake.script(OVERLOADED);
     assert_eq!(server.client().await.call("INCR a").await, ":1|");
-}
-
-#[tokio::test]
-async fn a_transaction_selects_nothing_while_the_leader_may_be_of_an_earlier_release() {
-    let (_server, mut client) = connect().await;
-    assert_eq!(client.call("MULTI").await, "+OK|");
-    assert!(client.call("SELECT 3").await.contains("upgrade finish"));
-    assert!(client.call("EXEC").await.starts_with("-EXECABORT"));
 }
 
 #[tokio::test]

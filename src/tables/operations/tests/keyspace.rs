@@ -76,13 +76,10 @@ pub(super) struct Keyspace {
     pub(super) access: Access,
     pub(super) caller: &'static str,
     pub(super) client_region: &'static str,
-    pub(super) is_sterna_client: bool,
     /// The regions of the keyspace, unless they are `us` and `eu`.
     pub(super) regions: Option<&'static [&'static str]>,
     /// Whether it is on encrypted volumes, and a backup follower saves it.
     pub(super) is_protected: bool,
-    /// The cluster version that the node knows, unless that is the newest.
-    pub(super) known_version: Option<u16>,
     /// The size of what partitions have answered to reads.
     pub(super) answered_bytes: AtomicU64,
     /// The id of the last call.
@@ -140,7 +137,6 @@ impl Keyspace {
                 access: &self.access,
                 region: "us",
                 client_region: self.client_region,
-                is_sterna_client: self.is_sterna_client,
                 caller: self.caller,
             };
             let future = execute(&coordinator, call);
@@ -273,7 +269,7 @@ impl Partitions for Keyspace {
     }
 
     fn cluster_version(&self) -> u16 {
-        self.known_version.unwrap_or(CLUSTER_VERSION)
+        CLUSTER_VERSION
     }
 
     fn placement(&self) -> Placement {

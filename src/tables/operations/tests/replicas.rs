@@ -164,10 +164,6 @@ fn the_commands_of_sterna_still_find_it() {
         keyspace.run(&call.replacen('{', "{'SternaAllRegions':true, ", 1));
     }
     keyspace.run("ListTables {'SternaAllRegions':true} => {'TableNames':['tab']}");
-
-    keyspace.is_sterna_client = true;
-    keyspace.run(&CALLS.join(";"));
-    keyspace.run("ListTables {} => {'TableNames':['tab']}");
 }
 
 /// A restore into another keyspace has the same effect as the removal of a region.

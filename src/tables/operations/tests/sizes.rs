@@ -16,15 +16,12 @@ fn a_page_of_an_index_counts_only_what_that_projects() {
         );
     }
 
-    for version in [8, 9] {
-        keyspace.known_version = Some(version);
-        keyspace.run(
-            "Query {$QUERY, 'IndexName':'local', 'ReturnConsumedCapacity':'TOTAL'}
+    keyspace.run(
+        "Query {$QUERY, 'IndexName':'local', 'ReturnConsumedCapacity':'TOTAL'}
                 => {'Count':100, 'LastEvaluatedKey':null, 'ConsumedCapacity':{'CapacityUnits':0.5}};
             Scan {$T, 'IndexName':'global'} => {'Count':100};
             Query {$QUERY, 'IndexName':'local', 'Select':'ALL_ATTRIBUTES'} => {'Count':21}",
-        );
-    }
+    );
 }
 
 #[test]

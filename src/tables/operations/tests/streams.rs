@@ -220,7 +220,7 @@ fn the_texts_that_readers_store_keep_their_form() {
 }
 
 #[test]
-fn streams_need_the_right_token_and_the_upgrade() {
+fn streams_need_the_right_token() {
     let mut keyspace = Keyspace::new(1);
     let arn = keyspace.enable("KEYS_ONLY");
     let start = keyspace.iterator(&arn, "LATEST", None);
@@ -234,11 +234,6 @@ fn streams_need_the_right_token_and_the_upgrade() {
     keyspace.access.prefix = None;
     keyspace.access.is_write_only = true;
     keyspace.expect_records(&start, "AccessDenied");
-
-    keyspace.known_version = Some(8);
-    keyspace.run("UpdateTable {$T, 'DeletionProtectionEnabled':true}");
-    keyspace.run("CreateTable {$NEW, $BILLING, 'StreamSpecification':{'StreamEnabled':true, 'StreamViewType':'KEYS_ONLY'}} => Validation upgrade;
-        DescribeTable {'TableName':'new'} => ResourceNotFound");
 }
 
 #[test]

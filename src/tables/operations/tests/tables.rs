@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
 use serde_json::json;
+use sterna_core::Operation;
 use sterna_core::evaluation::{Task, WriteAccess};
 use sterna_core::tables::{Definition, TableTask};
-use sterna_core::{Feature, Operation};
 
 use crate::parameters::Json;
-use crate::{Attempt, Coordinator, Freshness, Partitions as _, Table};
+use crate::{Attempt, Coordinator, Freshness, Partitions as _};
 
 use super::keyspace::Keyspace;
 
@@ -526,38 +526,4 @@ fn the_attributes_in_a_part_of_a_key_share_its_size_limit() {
 
     query["ExpressionAttributeValues"][":y"] = json!({"S": "xx"});
     keyspace.run(&format!("Query {query} => Validation 2048"));
-}
-
-#[test]
-fn multi_attribute_keys_wait_for_the_end_of_an_upgrade() {
-    let add = add_multi_attribute_index("a:HASH b:HASH");
-    let earlier = Some(Feature::MultiAttributeKeys.cluster_version() - 1);
-
-    let mut keyspace = Keyspace::new(1);
-    keyspace.known_version = earlier;
-    keyspace.run(&format!("{add} => Validation `sterna upgrade finish`"));
-
-    keyspace.known_version = None;
-    keyspace.run(&add);
-
-    // A node that has not heard of the upgrade still changes the table, but restores none like it.
-    keyspace.known_version = earlier;
-    keyspace.run(ADD_INDEX);
-
-    let table = Table::of(definition(&keyspace)).unwrap();
-    let attempt = Attempt {
-        request: 1_000,
-        is_retry: false,
-    };
-    let coordinator = Coordinator::new(&keyspace, &keyspace.cache, attempt);
-    let begun = coordinator
-        .begin_fill("copy", &table.description)
-        .now_or_never();
-    assert!(
-        begun
-            .unwrap()
-            .unwrap_err()
-            .message
-            .contains("upgrade finish")
-    );
 }

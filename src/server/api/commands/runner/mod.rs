@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sterna_core::Session;
 use sterna_core::evaluation::{CommandBatch, Statement};
 use sterna_core::node::Topic;
-use sterna_core::{Feature, Session};
 use sterna_dispatch::{
     Action, Call, DispatchContext, Dispatcher, Failure, FailureKind, Port, RETRY_DELAY, Slots,
 };
@@ -65,8 +65,6 @@ impl<'a> Runner<'a> {
         shutdown: &'a CancellationToken,
         api: &'a Api<N>,
     ) -> Result<Self, Error> {
-        api.require(Feature::Tasks, "cannot run Redis commands for HTTP clients")?;
-
         let mut request = api.command_context(sender.caller, Duration::ZERO)?;
         request.session = session;
         api.refuse_if_full(&request)?;

@@ -41,7 +41,7 @@ impl Runner<'_> {
             return Err(text);
         }
 
-        if let Some(on_keys) = KeysCommand::of(name.as_bytes(), command, self.sender.caller, api) {
+        if let Some(on_keys) = KeysCommand::of(name.as_bytes(), command, self.sender.caller) {
             return Ok(Step::AllKeys(on_keys));
         }
         match block_timeout(command) {
