@@ -187,8 +187,8 @@ pub(super) fn record_of_garbage(name: &[u8]) -> Option<&[u8]> {
     name.get(TIMED_PREFIX_BYTES..)
 }
 
-/// An index entry: the members or fields of a cleared collection must be deleted. `record` is the name of the clear. Since
-/// cluster version 7, its value may be the name of the last record that was swept.
+/// An index entry: the members or fields of a cleared collection must be deleted. `record` is the name of the clear.
+/// Its value may be the name of the last record that was swept.
 pub(super) fn cleared(partition: PartitionId, record: &[u8]) -> Vec<u8> {
     let mut out = tagged(CLEARED, partition);
     out.extend(record);
