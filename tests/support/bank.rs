@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::state::tables;
-use sterna_core::tables::{Action, ActionKind, ActionResult, ItemKey};
+use sterna_core::tables::{Action, ActionKind, ActionResult, ItemKey, StreamView};
 use sterna_core::{PartitionId, Read, RecordKey, RegionId, StoreError};
 use sterna_tables::{Coordinator, Error, ErrorKind, Item, Snapshot, Table, Value};
 
-use crate::tables::{action, description, integer, key, stream_view, toggle_index};
+use crate::tables::{action, description, integer, key, toggle_index};
 
 /// The name of the table.
 pub const TABLE: &str = "accounts";
@@ -95,7 +95,7 @@ impl Work {
             (Self::ToggleIndex, _) | (_, Err(_)) => {
                 let change = |present: Option<_>| {
                     let mut table = present.unwrap_or_else(description);
-                    table.stream = stream_view(coordinator).or(table.stream);
+                    table.stream = Some(StreamView::NewAndOldImages);
                     toggle_index(&mut table, &["balance"], &[]);
                     Ok(table)
                 };

@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use futures_channel::oneshot;
 use futures_util::future::{BoxFuture, FutureExt as _, LocalBoxFuture};
-use sterna_core::tables::{Action, ActionKind, Extras, Returns, StreamView};
-use sterna_core::{Feature, Operation, Outcome, RegionId};
+use sterna_core::tables::{Action, ActionKind, Extras, Returns};
+use sterna_core::{Operation, Outcome, RegionId};
 use sterna_tables::{
     Attempt, Attribute, Coordinator, Description, Error, ErrorKind, Freshness, Index,
     IndexKeySchema, Item, KeySchema, Partitions, ScalarType, Table, TableCache, Value,
@@ -167,13 +167,6 @@ pub fn description() -> Description {
         tags: [].into(),
         settings: [].into_iter().collect(),
     }
-}
-
-/// The stream of a table, if the cluster version has streams.
-pub fn stream_view(coordinator: &Coordinator<'_>) -> Option<StreamView> {
-    coordinator
-        .supports(Feature::TableStreams)
-        .then_some(StreamView::NewAndOldImages)
 }
 
 /// Adds an index over numbers, or removes it if it exists.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sterna_core::node::View;
-use sterna_core::{Feature, KeyspaceKind, NodeId, PartitionId};
+use sterna_core::{KeyspaceKind, NodeId, PartitionId};
 use sterna_test_support::history::SimResult;
 
 use crate::layout::partitions;
@@ -72,8 +72,7 @@ impl Simulation {
     }
 
     fn claimed_partitions(&self) -> Vec<PartitionId> {
-        let has_claims = Feature::Partitions.is_in(self.layout.cluster_version);
-        let is_claimed = |one: &PartitionId| has_claims && one.kind() == KeyspaceKind::Redis;
+        let is_claimed = |one: &PartitionId| one.kind() == KeyspaceKind::Redis;
         partitions(&self.layout).filter(is_claimed).collect()
     }
 

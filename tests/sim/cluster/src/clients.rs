@@ -1,15 +1,15 @@
 //! Simulated clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Task;
-use sterna_core::node::{Input, Message, RequestId};
+use sterna_core::node::{Input, RequestId};
 use sterna_core::{
-    Condition, Consistency, Data, Denied, Duration, Element, Etag, Feature, FeedAnswer,
-    FeedPosition, FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome,
-    ReadWhat, Refusal, RegionId, Request, Session, Time, Token, Unavailable, VisibleValue,
-    WhenBehind, Write, WriteOp,
+    Condition, Consistency, Data, Denied, Duration, Element, Etag, FeedAnswer, FeedPosition,
+    FeedQuery, KeyQuery, KeyspaceId, ListItem, Listed, NodeId, Operation, Outcome, ReadWhat,
+    Refusal, RegionId, Request, Session, Time, Token, Unavailable, VisibleValue, WhenBehind, Write,
+    WriteOp,
 };
 use sterna_test_support::history::{DELTA_BITS, History, Precondition, SimResult, Span, Version};
 
@@ -38,8 +38,6 @@ pub(crate) struct Clients {
     pub(crate) is_overtime: bool,
     /// The last version of each key that clients have seen in a region.
     states: BTreeMap<(RegionId, Bytes), (Etag, Version)>,
-    /// See [`tasks::torn_pair`].
-    torn_pairs: BTreeSet<u16>,
     history: History,
 }
 
@@ -52,7 +50,6 @@ impl Clients {
             must_succeed: false,
             is_overtime: false,
             states: BTreeMap::new(),
-            torn_pairs: BTreeSet::new(),
             history: History::default(),
         }
     }
@@ -203,12 +200,8 @@ impl Simulation {
                 0 => Operation::FeedWithKeyExpiry(query),
                 _ => Operation::SlotFeed(number, query),
             }
-        } else if count > 1
-            || Feature::Tasks.is_in(self.layout.cluster_version) && self.rng.u8(0..4) > 0
-        {
-            Operation::Task(number, Box::new(Task::commands(batch)))
         } else {
-            Operation::Evaluate(Box::new(batch))
+            Operation::Task(number, Box::new(Task::commands(batch)))
         }
     }
 
@@ -300,14 +293,6 @@ impl Simulation {
         Ok(())
     }
 
-    /// Notes a repair after which clients may see a part of a transaction.
-    pub(crate) fn note_torn_pair(&mut self, message: &Message) {
-        if let Some(number) = tasks::torn_pair(message, self.final_count(TASKS)) {
-            self.clients.torn_pairs.insert(number);
-            self.count("repairs of half a transaction");
-        }
-    }
-
     fn check_outcome(&mut self, id: NodeId, pending: &Pending, outcome: &Outcome) -> SimResult {
         let operation = &pending.request.operation;
         self.trace(|| format!("{} answers {operation:?}: {outcome:?}", id.0));
@@ -319,11 +304,6 @@ impl Simulation {
         let count = self.final_count(TASKS);
         let history = &mut self.clients.history;
         let number = tasks::partition(operation);
-
-        // The exception ends with the upgrade, so that it cannot hide a fault in guarantee W1.
-        let may_differ = self.clients.torn_pairs.contains(&number)
-            && !pending.must_succeed
-            && !Feature::Streaming.is_in(self.layout.cluster_version);
 
         let name = match (operation, outcome) {
             // A cache this small has room for one write at a time. If each eviction crosses regions, it falls behind its clients.
@@ -377,13 +357,13 @@ impl Simulation {
                 }
                 "denied"
             }
-            (Operation::Evaluate(_) | Operation::Task(..), Outcome::Evaluated(reply))
+            (Operation::Task(..), Outcome::Evaluated(reply))
                 if tasks::is_refused(reply) && !pending.must_succeed =>
             {
                 "not evaluated"
             }
-            (batch @ (Operation::Evaluate(_) | Operation::Task(..)), Outcome::Evaluated(reply)) => {
-                let value = tasks::value(reply, may_differ)?;
+            (batch @ Operation::Task(..), Outcome::Evaluated(reply)) => {
+                let value = tasks::value(reply)?;
                 history.on_add(span, &tasks::name(number), tasks::delta(batch), Some(value))?;
                 if number == 0 {
                     "evaluated"
@@ -392,7 +372,7 @@ impl Simulation {
                 }
             }
             (
-                batch @ (Operation::Evaluate(_) | Operation::Task(..)),
+                batch @ Operation::Task(..),
                 Outcome::Unknown
                 | Outcome::NotYet
                 | Outcome::Unavailable(_)
@@ -468,7 +448,7 @@ impl Simulation {
                 Outcome::Read(Data::Feed(FeedAnswer::Page(page)), _),
             ) => {
                 let keys = tasks::keys(number, count);
-                let value = tasks::fed_value(page, &keys, may_differ)?;
+                let value = tasks::fed_value(page, &keys)?;
                 history.on_add(span, &tasks::name(number), 0, Some(value))?;
                 "read"
             }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use sterna_core::node::{Keyspace, Layout, RequestLimits};
 use sterna_core::{
-    CacheOptions, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId,
-    Rules,
+    CLUSTER_VERSION, CacheOptions, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId,
+    PartitionId, RegionId, Rules,
 };
 
 use crate::cache;
@@ -83,7 +83,7 @@ pub(crate) fn draw_layout(rng: &mut Rng, has_own_partitions: bool) -> Layout {
     let usual = [(KEYSPACE, keyspace), (TASKS, tasks)];
     Layout {
         epoch: 0,
-        cluster_version: 1,
+        cluster_version: CLUSTER_VERSION,
         // Each node overwrites these two.
         me: NodeId(1),
         region: RegionId(1),

@@ -5,6 +5,7 @@ mod claims;
 mod clients;
 mod confined;
 mod connections;
+mod counters;
 mod expiry;
 mod faults;
 mod founding;
@@ -16,6 +17,7 @@ mod machine;
 mod mutants;
 mod new_keyspaces;
 mod old_copies;
+mod old_logs;
 mod recorded;
 mod regions;
 mod seed;
@@ -31,7 +33,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
-use sterna_core::CLUSTER_VERSION;
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 use sterna_test_support::history::SimResult;
 use sterna_test_support::mutation::{self, Mutants};
 
@@ -62,7 +64,7 @@ const ALL_MUTANTS: [Mutants; 8] = [
 ///
 /// Half of the seeds have Redis connections, whose replies must be true: nothing is done twice, late or by half. In half, the
 /// evaluator treats nearly all keys as large. A fifth of the seeds have tables, whose clients retry as an SDK does. In a fifth, a
-/// keyspace gets more partitions. In half, keys and items expire. In a third, links have a rate. A fifth begin at an earlier cluster version.
+/// keyspace gets more partitions. In half, keys and items expire. In a third, links have a rate. A fifth begin at the previous cluster version.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -109,6 +111,9 @@ struct Arguments {
     /// Check old copies of disks instead: single nodes and whole regions start on them, while others are down or cut off.
     #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "confined", "cluster_version", "record"])]
     old_copies: bool,
+    /// Check the migration of old data instead: replicas begin with logs of an old cluster version, and rise while nodes crash.
+    #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "old_copies", "confined", "cluster_version", "record", "without_rules"])]
+    old_logs: bool,
     /// Check a confined keyspace instead: no message carries its names or values to a node outside, while links are cut, nodes crash and
     /// its regions change.
     #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "cluster_version", "record"])]
@@ -130,9 +135,8 @@ struct Arguments {
     /// Run seeds in which nodes die and return, while the cluster heals itself and an operator changes the topology.
     #[arg(long, conflicts_with_all = ["on_wan", "cluster_version", "record", "founding"])]
     healing: bool,
-    /// Begin at this cluster version, unless a seed's features need a later one. With --wan, the default is the newest: up to 8, regions
-    /// repeat their messages by timers, and the scenarios fail.
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(CLUSTER_VERSION)))]
+    /// Begin at this cluster version. With --wan, the default is the newest.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(i64::from(CLUSTER_VERSION_MIN)..=i64::from(CLUSTER_VERSION)))]
     cluster_version: Option<u16>,
     /// Print every event. Use it with one seed.
     #[arg(long)]
@@ -160,6 +164,7 @@ fn main() -> ExitCode {
         colocation,
         new_keyspaces,
         old_copies,
+        old_logs,
         confined,
         wan,
         wan_scenarios,
@@ -188,7 +193,7 @@ fn main() -> ExitCode {
         drawn.has_expiry |= expiry;
         drawn.has_rates |= rates;
         drawn.has_short_logs |= short_logs;
-        drawn.lowest_version = cluster_version.unwrap_or(drawn.lowest_version);
+        drawn.first_version = cluster_version.unwrap_or(drawn.first_version);
         drawn
     };
     let run = wan::Run {
@@ -267,6 +272,8 @@ fn main() -> ExitCode {
             new_keyspaces::run_seed(seed, trace)
         } else if old_copies {
             old_copies::run_seed(seed, trace)
+        } else if old_logs {
+            old_logs::run_seed(seed, trace)
         } else {
             simulation::run_seed(drawn, trace, &mut recorded)
         };

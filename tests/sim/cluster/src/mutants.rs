@@ -163,13 +163,13 @@ const RULES: &[Rule] = &[
     rule(
         "replies: a blocking command is sent again only if it was known to wait",
         "node/requests/table.rs",
-        "!has_fences && may_wait && !pending.tracking_hints().is_flush",
-        "may_wait",
+        "let effect = if pending.may_have_effect(&context.config) {",
+        "let effect = if pending.request.operation.may_wait() { Effect::Blocked } else if pending.may_have_effect(&context.config) {",
     ),
     rule(
         "replies: a goodbye holds for one process",
         "node/routing/mod.rs",
-        "it.to == from && it.process == process",
+        "it.to == from && it.process == Some(process)",
         "it.to == from",
     ),
     rule(

@@ -12,8 +12,8 @@ use sterna_consensus::Entry;
 use sterna_core::node::{DiskId, Input, Keyspace, Layout, RequestId};
 use sterna_core::replicate::Settings;
 use sterna_core::{
-    CLUSTER_VERSION, Consistency, Data, Duration, KeyspaceId, NodeId, Operation, Outcome,
-    PartitionId, ReadWhat, RegionId, Request, Write, WriteOp,
+    Consistency, Data, Duration, KeyspaceId, NodeId, Operation, Outcome, PartitionId, ReadWhat,
+    RegionId, Request, Write, WriteOp,
 };
 use sterna_test_support::history::SimResult;
 
@@ -82,7 +82,6 @@ fn draw_cluster(rng: &mut Rng) -> Layout {
     layout.keyspaces.clear();
     layout.nodes = nodes;
     layout.partitions = 1;
-    layout.cluster_version = CLUSTER_VERSION;
 
     // Its partitions tell each region the cluster version, as those of the topology do on a server.
     let placed = draw_keyspace(&layout, false, rng);

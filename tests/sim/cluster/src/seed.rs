@@ -1,14 +1,9 @@
 //! The features of a run. Each is drawn independently of the others, so that all combinations occur.
 
 use fastrand::Rng;
-use sterna_core::{CLUSTER_VERSION, KeyspaceId};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, KeyspaceId};
 
 use crate::layout::TABLES;
-
-/// The cluster versions at which earlier releases have left clusters.
-const RELEASED_VERSIONS: [u16; 5] = [1, 4, 6, 7, 8];
-/// The first cluster version that has all kinds of keyspaces, and true replies to connections.
-pub(crate) const FULL_VERSION: u16 = 8;
 
 /// What a run depends on.
 #[derive(Clone, Copy, Debug)]
@@ -33,8 +28,8 @@ pub(crate) struct Seed {
     pub(crate) has_short_logs: bool,
     /// Nodes are idle or busy at random, so leaders gather on one node and spread again. No seed draws this.
     pub(crate) colocates: bool,
-    /// The cluster begins at this version, unless its keyspaces or clients need a later one.
-    pub(crate) lowest_version: u16,
+    /// The cluster version with which the cluster begins.
+    pub(crate) first_version: u16,
 }
 
 impl Seed {
@@ -42,18 +37,20 @@ impl Seed {
     pub(crate) fn draw(number: u64) -> Self {
         let mut seed = Self::draw_with_more_upgrades(number);
 
-        // Five of eight have drawn an earlier version. If 8 of 25 keep it, that is a fifth of all.
+        // Five of eight have drawn the previous version. If 8 of 25 keep it, that is a fifth of all.
         if Rng::with_seed(number ^ (1 << 63)).u8(..25) >= 8 {
-            seed.lowest_version = CLUSTER_VERSION;
+            seed.first_version = CLUSTER_VERSION;
         }
         seed
     }
 
-    /// The same features, but five of eight seeds begin at an earlier cluster version. Seeds that have found a fault depend on this draw.
+    /// The same features, but five of eight seeds begin at the previous cluster version. Seeds that have found a fault depend on this draw.
     pub(crate) fn draw_with_more_upgrades(number: u64) -> Self {
         // The run draws from `number` itself, and its layout must not depend on these choices.
         let mut rng = Rng::with_seed(!number);
-        let released = rng.choice(RELEASED_VERSIONS).unwrap_or(FULL_VERSION);
+        // Without this draw, the seeds that have found a fault would get other features.
+        rng.u64(..);
+
         let mut one_in = |count: u8| rng.u8(..count) == 0;
         let mut seed = Self {
             number,
@@ -66,14 +63,17 @@ impl Seed {
             grows: one_in(5),
             growing: None,
             has_rates: one_in(3),
-            lowest_version: if one_in(2) { CLUSTER_VERSION } else { released },
+            first_version: if one_in(2) {
+                CLUSTER_VERSION
+            } else {
+                CLUSTER_VERSION_MIN
+            },
             has_short_logs: one_in(2),
             colocates: false,
         };
 
-        // Most upgrades begin with the last release.
         if one_in(4) {
-            seed.lowest_version = seed.lowest_version.min(CLUSTER_VERSION - 1);
+            seed.first_version = CLUSTER_VERSION_MIN;
         }
         seed
     }
@@ -88,33 +88,18 @@ impl Seed {
             has_expiry: true,
             grows: number.is_multiple_of(2),
             growing: Some(TABLES),
-            lowest_version: CLUSTER_VERSION,
+            first_version: CLUSTER_VERSION,
             ..Self::draw(number)
         }
     }
 
-    /// The same seed with colocation, and with keyspaces and a cluster version that allow it.
+    /// The same seed with colocation, and with keyspaces that allow it.
     pub(crate) fn with_colocation(self) -> Self {
         Self {
             colocates: true,
             is_strong: false,
             has_own_partitions: false,
-            lowest_version: CLUSTER_VERSION,
             ..self
-        }
-    }
-
-    /// The cluster version with which the cluster begins.
-    pub(crate) fn first_version(self) -> u16 {
-        if self.is_strong
-            || self.has_own_partitions
-            || self.has_connections
-            || self.has_tables
-            || self.grows
-        {
-            self.lowest_version.max(FULL_VERSION)
-        } else {
-            self.lowest_version
         }
     }
 }

@@ -15,8 +15,8 @@ use sterna_core::node::{
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
 use sterna_core::{
-    CLUSTER_VERSION, Feature, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Reply,
-    SegmentId, Time, Wall,
+    CLUSTER_VERSION, KeyspaceKind, NodeId, Outcome, PartitionId, RegionId, Reply, SegmentId, Time,
+    Wall,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 use sterna_test_support::history::SimResult;
@@ -185,7 +185,7 @@ impl Simulation {
         while seed.has_only_tables && !(2..=5).contains(&layout.nodes.len()) {
             layout = draw_layout(&mut rng, seed.has_own_partitions);
         }
-        layout.cluster_version = seed.first_version();
+        layout.cluster_version = seed.first_version;
 
         if seed.has_connections {
             let placed = layout.keyspaces.get(&TASKS).cloned();
@@ -702,25 +702,14 @@ impl Simulation {
             return Ok(());
         }
 
-        let common_version = self
-            .machine(from)?
-            .cluster_version
-            .min(self.machine(to)?.cluster_version);
-        if message.is_left_out_at(common_version) {
-            return Ok(());
-        }
-
-        // An earlier release could not decode it.
-        let is_streamed =
-            matches!(message, Message::Link(_) | Message::CloseTime(..)) || message.is_feedback();
-        if is_streamed && !Feature::Streaming.is_in(self.machine(to)?.cluster_version) {
+        // The previous release could not decode it.
+        let is_new = matches!(message, Message::Greeting(..));
+        if is_new && self.machine(to)?.cluster_version < CLUSTER_VERSION {
             return Err(format!(
                 "{} gets a message that its release does not know",
                 to.0
             ));
         }
-
-        self.note_torn_pair(&message);
 
         let envelope = Envelope {
             from,
@@ -983,14 +972,10 @@ impl Simulation {
             script.pubsub_events.push((id, PubSubEvent::Started));
         }
 
-        // A new connection ends the old one. But its node may handle the last requests and the `Goodbye` of the old process late.
-        let may_be_late = self
-            .machines
-            .values()
-            .all(|it| Feature::Fences.is_in(it.layout.cluster_version));
+        // A new connection ends the old one. But its node may handle the last requests and the goodbye of the old process late.
         self.queue.retain(|_, (_, event)| {
             !matches!(&**event, Event::Input(Input::Message(from, message))
-                if *from == id && !(may_be_late && Lane::of(message) == Lane::Requests))
+                if *from == id && Lane::of(message) != Lane::Requests)
         });
         self.links.close(|from, _| from == id);
         self.schedule(self.now, id, Event::Tick);
@@ -1042,7 +1027,6 @@ impl Simulation {
                 reveal_step_bytes: 3_000,
                 // Disks may hang for longer than the default, and clients check that transactions are whole.
                 reveal_wait: sterna_core::Duration::MAX,
-                send_window: 2_000,
                 merge_window: 1_000,
                 backlog_min: 2,
                 ..Settings::default()

@@ -1,13 +1,9 @@
 //! Command batches that add to two keys, or read both, as a transaction or a script. Whoever reads them must always find equal values, also
 //! in other regions. Each partition has two such keys.
-//!
-//! The simulator makes one exception, for the anti-entropy of cluster versions below 9, which repairs record by record.
 
 use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::evaluation::{Access, CommandBatch, Statement, TaskOutcome};
-use sterna_core::node::Message;
-use sterna_core::replicate::{DigestData, DigestResponse, RegionMessage};
 use sterna_core::{FeedPage, Operation, Slot, VisibleValue};
 use sterna_wire::resp::encode_all;
 
@@ -98,44 +94,20 @@ pub(crate) fn text(outcome: &TaskOutcome) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// If this message of the older anti-entropy repairs only one key of a pair, returns the number of their partition.
-pub(crate) fn torn_pair(message: &Message, count: u16) -> Option<u16> {
-    let Message::Region { message, .. } = message else {
-        return None;
-    };
-    let RegionMessage::DigestResponse(DigestResponse {
-        found: DigestData::Records(records),
-        ..
-    }) = &**message
-    else {
-        return None;
-    };
-
-    let is_repaired = |key: &String| records.iter().any(|(record, _)| record.key == key);
-    (0..count).find(|number| {
-        let [left, right] = keys(*number, count);
-        is_repaired(&left) != is_repaired(&right)
-    })
-}
-
-/// The value of the left key. Unless they `may_differ`, the right key must have had the same.
-pub(crate) fn value(reply: &TaskOutcome, may_differ: bool) -> Result<i128, String> {
+/// The value of the left key. The right key must have had the same.
+pub(crate) fn value(reply: &TaskOutcome) -> Result<i128, String> {
     let text = text(reply);
     let mut numbers = text
         .lines()
         .filter_map(|line| line.strip_prefix(':')?.parse::<i128>().ok());
     match (numbers.next(), numbers.next()) {
-        (Some(left), Some(right)) if left == right || may_differ => Ok(left),
+        (Some(left), Some(right)) if left == right => Ok(left),
         _ => Err(format!("a program has found different values: {text:?}")),
     }
 }
 
 /// Like [`value`], for the change feed. It must have no keys of other partitions.
-pub(crate) fn fed_value(
-    page: &FeedPage,
-    keys: &[String; 2],
-    may_differ: bool,
-) -> Result<i128, String> {
+pub(crate) fn fed_value(page: &FeedPage, keys: &[String; 2]) -> Result<i128, String> {
     let is_own = |found: &Bytes| keys.iter().any(|key| key == found);
     if let Some((record, _)) = page.items.iter().find(|(record, _)| !is_own(&record.key)) {
         return Err(format!("the feed of {keys:?} has {record:?}"));
@@ -143,7 +115,7 @@ pub(crate) fn fed_value(
 
     let items = page.items.as_slice();
     let is_whole = items.is_empty() || matches!(items, [(_, one), (_, other)] if one == other);
-    if !is_whole && !may_differ {
+    if !is_whole {
         return Err(format!("the feed has different values: {items:?}"));
     }
 

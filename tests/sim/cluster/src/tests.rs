@@ -8,7 +8,7 @@ use sterna_core::{CLUSTER_VERSION, KeyspaceId};
 use sterna_test_support::mutation;
 
 use crate::layout::{CACHE, QUEUES, TABLES};
-use crate::seed::{FULL_VERSION, Seed};
+use crate::seed::Seed;
 use crate::{mutants, simulation};
 
 type Counts = BTreeMap<&'static str, u64>;
@@ -75,7 +75,7 @@ fn each_rule_stands_once_in_the_source() {
 
 #[test]
 fn four_of_five_seeds_begin_at_the_newest_version() {
-    let versions = (0..10_000).map(|number| Seed::draw(number).first_version());
+    let versions = (0..10_000).map(|number| Seed::draw(number).first_version);
     let newest = versions.filter(|it| *it == CLUSTER_VERSION).count();
     assert!((7_850..8_150).contains(&newest), "{newest}");
 }
@@ -90,13 +90,7 @@ fn fixed_seeds_hold() {
         grows: false,
         ..Seed::draw(number)
     });
-    // Few of the usual seeds begin at the oldest versions, so those that can do so run again.
-    let oldest = (0..40).filter_map(|number| {
-        let seed = Seed::draw_with_more_upgrades(number);
-        let version = seed.first_version();
-        (version < FULL_VERSION && version < Seed::draw(number).first_version()).then_some(seed)
-    });
-    let seeds: Vec<Seed> = usual.chain(strong).chain(oldest).collect();
+    let seeds: Vec<Seed> = usual.chain(strong).collect();
 
     let mut all = Counts::new();
     for (what, count) in run_on_all_cores(&seeds).into_iter().flatten() {
@@ -108,21 +102,6 @@ fn fixed_seeds_hold() {
             "{what}: {all:?}"
         );
     }
-}
-
-/// From cluster version 11 on, a snapshot has heads. So only an older cluster has conversions that last, and the fixed seeds have too few.
-#[test]
-fn nodes_crash_while_they_convert_a_snapshot() {
-    let seeds = (1_000..1_400).map(|number| Seed {
-        is_strong: false,
-        has_connections: true,
-        has_short_logs: true,
-        lowest_version: 10,
-        ..plain(number)
-    });
-
-    let is_interrupted = |counts: &Counts| counts.contains_key("interrupted conversions");
-    assert_eq!(seeds.map(run).filter(is_interrupted).take(2).count(), 2);
 }
 
 /// Such a leader once repeated writes.
@@ -194,7 +173,7 @@ fn connections_with_expiring_keys_follow_a_growth() {
 fn backups_have_whole_transactions() {
     holds_with(&["backups of tables", "crashes"], |number| Seed {
         has_tables: true,
-        lowest_version: CLUSTER_VERSION,
+        first_version: CLUSTER_VERSION,
         ..plain(number)
     });
 }
@@ -213,7 +192,7 @@ fn tables_expire_and_are_fed_across_a_growth() {
             has_tables: true,
             has_expiry: true,
             has_short_logs: true,
-            lowest_version: CLUSTER_VERSION,
+            first_version: CLUSTER_VERSION,
             ..growing(TABLES, number)
         },
     );
@@ -231,13 +210,13 @@ fn leaders_are_colocated_during_faults() {
 fn a_region_is_filled_by_a_scan() {
     holds_with(&["scanned batches"], |number| Seed {
         has_short_logs: true,
-        lowest_version: CLUSTER_VERSION,
+        first_version: CLUSTER_VERSION,
         ..plain(number)
     });
 }
 
 /// In the first, reads meet writers while their table keeps changing. In the second, a scan ends while clients are blocked. In the
-/// third, a shard of a stream has more than one page. In the fourth, cluster version 8 repairs half of a transaction. In the fifth,
+/// third, a shard of a stream has more than one page. In the fourth, a repair once showed half of a transaction. In the fifth,
 /// a growth begins while the stores of a region are set aside. In the sixth, a distant replica replays many small segments. In the
 /// seventh, replicas are still copying when the others are equal.
 #[test]

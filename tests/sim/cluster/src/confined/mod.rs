@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_core::evaluation::{Access, CommandBatch, Statement};
+use sterna_core::evaluation::{Access, CommandBatch, Statement, Task};
 use sterna_core::node::{Input, RequestId};
 use sterna_core::replicate::Settings;
 use sterna_core::{
@@ -465,12 +465,13 @@ fn command(words: Vec<Bytes>) -> Operation {
         watched: None,
         commands: vec![words],
     };
-    Operation::Evaluate(Box::new(CommandBatch {
+    let batch = CommandBatch {
         protocol: 2,
         access: Access::default(),
         may_wait: false,
         statements: [statement].into(),
-    }))
+    };
+    Operation::Task(0, Box::new(Task::commands(batch)))
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ impl Subscribers {
             }
         }
 
-        for peer in subscriptions.uninformed(layout) {
+        for peer in subscriptions.uninformed() {
             subscriptions.withhold_confined(peer, gateway, layout);
             while let Some(counts) = subscriptions.next_counts(peer) {
                 outgoing.extend(gateway.pack_counts(peer, counts, layout));

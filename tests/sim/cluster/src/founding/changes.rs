@@ -1,11 +1,11 @@
 //! Changes of the topology and of tokens.
 
-use sterna_core::CLUSTER_VERSION;
 use sterna_core::growth::Decision;
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 use sterna_placement::{AccessToken, ChangeEntry, Permission, Revision};
 
 use super::machine::Origin;
-use super::plan::{KEYSPACES, MACHINES, OLD_VERSION, Parsed, Plan};
+use super::plan::{KEYSPACES, MACHINES, Parsed, Plan};
 use super::{Checked, World};
 
 /// The time between two changes. After it, a dropped keyspace no longer comes back with its data.
@@ -140,7 +140,7 @@ impl World<'_> {
                     .begin_growth(&keyspace.name, partitions, &[], entry)
                     .ok()
             }
-            Change::Raise if are_all_level && revision.cluster_version == OLD_VERSION => {
+            Change::Raise if are_all_level && revision.cluster_version == CLUSTER_VERSION_MIN => {
                 let are_upgraded = base
                     .nodes
                     .iter()

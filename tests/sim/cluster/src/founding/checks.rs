@@ -34,7 +34,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A known limit: a cluster below version 9 accepts the volumes of earlier releases. The main cluster never meets one that early.
+    /// A known limit: until its first change, an upgraded cluster accepts the volumes of earlier releases. The main cluster never meets one that early.
     fn is_protected(&self, origin: Origin) -> bool {
         origin == Origin::Main || self.foreign.values().all(|it| it.stored.is_some())
     }
@@ -145,7 +145,7 @@ impl World<'_> {
                 return Err(format!("{at} is in the majority, but stops: {split}"));
             }
             for &other in &others {
-                // Below version 9, a node does not hear those that it does not list.
+                // A node dials only those that it lists.
                 let machine = &self.machines[other];
                 let is_heard =
                     |peer: &usize| machine.lists(*peer) && self.machines[*peer].lists(other);

@@ -36,6 +36,7 @@ pub(super) struct Disk {
     pub(super) roster: BTreeSet<String>,
     /// The names are from a roster that has outlived the data, and not only from the topology file.
     pub(super) has_had_data: bool,
+    /// The node runs a release without greetings. Such nodes only make the volumes that this release inherits.
     pub(super) runs_old_release: bool,
 }
 

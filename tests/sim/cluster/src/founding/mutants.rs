@@ -28,9 +28,9 @@ const RULES: &[Rule] = &[
         "false",
     ),
     rule(
-        "version 9 ends the trust in old volumes",
+        "the first change ends the trust in old volumes",
         "greeting.rs",
-        "!Feature::Greetings.is_in(self.cluster_version)",
+        "self.ancestry.hashes.is_empty()",
         "true",
     ),
     rule(
@@ -48,8 +48,8 @@ const RULES: &[Rule] = &[
     rule(
         "a store with writes is not set aside",
         "joining.rs",
-        "lineage.is_blank() && can_restart",
-        "can_restart",
+        "!has_quorum) && lineage.is_blank() && can_restart",
+        "!has_quorum) && can_restart",
     ),
     rule(
         "a written keyspace must still exist",
@@ -83,15 +83,9 @@ const RULES: &[Rule] = &[
     ),
     rule(
         "a joining node refuses old volumes",
-        "mod.rs",
-        "self.revision.cluster_version.max(lineage.joined_version)",
-        "self.revision.cluster_version",
-    ),
-    rule(
-        "a joining node refuses earlier releases",
-        "mod.rs",
-        "Feature::Greetings.is_in(own.lineage.joined_version)",
-        "false",
+        "greeting.rs",
+        "self.epoch >= self.lineage.joined_epoch;",
+        "true;",
     ),
     rule(
         "forked histories stay apart",

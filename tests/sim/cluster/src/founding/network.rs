@@ -2,16 +2,14 @@
 
 use std::collections::VecDeque;
 
-use sterna_placement::membership::{Greeting, Membership, Verdict};
+use sterna_placement::membership::{Greeting, Verdict};
 
 use super::machine::Origin;
-use super::plan::{MACHINES, OLD_VERSION};
+use super::plan::MACHINES;
 use super::{Checked, World};
 
 pub(super) struct Connection {
     number: u64,
-    /// Both nodes run this release.
-    has_greetings: bool,
     /// Nothing more is sent. What has arrived may still be read.
     is_broken: bool,
     ends: [End; 2],
@@ -24,7 +22,7 @@ pub(super) struct End {
     pub(super) has_answered: bool,
     sent: Option<Greeting>,
     verdict: Verdict,
-    inbox: VecDeque<(Option<Greeting>, Option<Origin>)>,
+    inbox: VecDeque<(Greeting, Option<Origin>)>,
 }
 
 impl End {
@@ -67,48 +65,37 @@ impl World<'_> {
             for to in peers {
                 let connects = |it: &Connection| it.peer_of(from) == Some(to) && it.is_alive();
                 if !self.connections.iter().any(connects) && self.is_due() {
-                    self.dial(from, to)?;
+                    self.dial(from, to);
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn dial(&mut self, from: usize, to: usize) -> Checked {
+    pub(super) fn dial(&mut self, from: usize, to: usize) {
         let [caller, callee] = [from, to].map(|at| &self.machines[at]);
         let is_reachable =
             caller.is_running && callee.is_running && !self.cuts.contains(&(from, to));
         if from == to || !is_reachable || !caller.lists(to) {
-            return Ok(());
+            return;
         }
 
-        let has_greetings = caller.process.is_some() && callee.process.is_some();
-        let is_accepted = if has_greetings {
-            callee.lists(from)
-                || !callee
-                    .durable()
-                    .is_some_and(Membership::may_have_earlier_releases)
-        } else {
-            callee.lists(from)
-                && self.disk(from)?.version().max(self.disk(to)?.version()) == OLD_VERSION
+        // A release without greetings has no protocol in common with this one, and accepts only the nodes of its topology.
+        let is_accepted = match (&caller.process, &callee.process) {
+            (Some(_), Some(_)) => true,
+            (None, None) => callee.lists(from),
+            (Some(_), None) | (None, Some(_)) => false,
         };
         if !is_accepted {
-            return Ok(());
+            return;
         }
 
-        let mut ends = [from, to].map(End::new);
-        if !has_greetings {
-            ends[0].inbox.push_back((None, callee.origin()));
-            ends[1].inbox.push_back((None, caller.origin()));
-        }
         self.next_connection += 1;
         self.connections.push(Connection {
             number: self.next_connection,
-            has_greetings,
             is_broken: false,
-            ends,
+            ends: [from, to].map(End::new),
         });
-        Ok(())
     }
 
     pub(super) fn cut(&mut self, one: usize, other: usize) {
@@ -183,7 +170,6 @@ impl World<'_> {
     fn answer(&mut self, index: usize, side: usize) -> bool {
         let Connection {
             number,
-            has_greetings,
             is_broken,
             ends,
         } = &mut self.connections[index];
@@ -194,13 +180,13 @@ impl World<'_> {
         let peer = ends[1 - side].at;
         let machine = &self.machines[at];
 
-        if *has_greetings && !*is_broken {
-            let greeting = machine.durable().map(|it| it.greeting_on(*number));
-            if greeting != ends[side].sent {
+        if let Some(membership) = machine.durable().filter(|_| !*is_broken) {
+            let greeting = membership.greeting_on(*number);
+            if ends[side].sent.as_ref() != Some(&greeting) {
                 ends[1 - side]
                     .inbox
                     .push_back((greeting.clone(), machine.origin()));
-                ends[side].sent = greeting;
+                ends[side].sent = Some(greeting);
             }
         }
 

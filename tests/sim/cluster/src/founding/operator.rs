@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use sterna_core::CLUSTER_VERSION_MIN;
 use sterna_placement::membership::{Hold, Membership};
 
 use super::changes::Change;
 use super::machine::{Disk, Origin};
-use super::plan::{MACHINES, OLD_VERSION, Parsed, member, neighbours, region};
+use super::plan::{MACHINES, Parsed, member, neighbours, region};
 use super::stores::Request;
 use super::{Checked, World};
 
@@ -82,7 +83,7 @@ impl World<'_> {
         self.check_united()
     }
 
-    /// Nodes go back and forth between the releases. Some return with the new release and an empty disk.
+    /// Nodes change from a release without greetings to this one, in any order and with no way back. Some return with an empty disk.
     pub(super) fn upgrade(&mut self) -> Checked {
         if !self.disk(self.survivor)?.runs_old_release {
             return Ok(());
@@ -94,11 +95,8 @@ impl World<'_> {
                 self.wipe(at, Parsed::file(&self.newest().revision.text)?);
             } else if self.machines[at].origin().is_some() && self.one_in(2) {
                 self.stop(at);
-                self.disk_mut(at)?.runs_old_release = self.one_in(4);
-                self.note(
-                    "changes of the release",
-                    (at, self.disk(at)?.runs_old_release),
-                );
+                self.disk_mut(at)?.runs_old_release = false;
+                self.note("changes of the release", at);
             }
             self.start(at)?;
             self.step(&[Change::Token])?;
@@ -119,8 +117,10 @@ impl World<'_> {
         if !self.one_in(4) {
             self.request(Request::Change(Change::Raise))?;
         }
-        // A known limit: below version 9, the cluster would accept the volumes of an earlier release.
-        if self.disks().all(|(_, it)| it.version() > OLD_VERSION)
+        // A known limit: until its first change, an upgraded cluster would accept the volumes of an earlier release.
+        if self
+            .disks()
+            .all(|(_, it)| it.version() > CLUSTER_VERSION_MIN)
             || foreign.values().all(|it| it.stored.is_some())
         {
             self.foreign = foreign;
@@ -422,7 +422,7 @@ impl World<'_> {
                 .retain(|(one, other)| ![*one, *other].contains(&at)),
             15 => self.heal(),
             16 => self.machines[at].is_disk_hanging ^= true,
-            17 => self.dial(at, other)?,
+            17 => self.dial(at, other),
             18 => self.pace_percent = self.rng.u8(30..=100),
             19 | 20 => self.pause(SHORT_PAUSE_TICKS),
             _ => self.start(at)?,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use fastrand::Rng;
-use sterna_core::{NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION_MIN, NodeId, RegionId};
 use sterna_placement::membership::Member;
 use sterna_placement::{Keyspace, Revision, Topology};
 
@@ -15,8 +15,6 @@ const REGIONS: [&str; 4] = ["us", "eu", "ap", "sa"];
 const REGION_SIZE: usize = 3;
 pub(super) const MACHINES: usize = REGIONS.len() * REGION_SIZE;
 pub(super) const KEYSPACES: [&str; 2] = ["carts", "users"];
-/// The cluster version of the last release that does not greet.
-pub(super) const OLD_VERSION: u16 = 8;
 
 pub(super) fn region(machine: usize) -> &'static str {
     REGIONS[machine / REGION_SIZE]
@@ -138,7 +136,7 @@ impl Parsed {
     /// What an empty node starts with.
     pub(super) fn file(text: &str) -> Checked<Self> {
         let first = Revision::first("file", text).map_err(|error| error.to_string())?;
-        Self::new(first.with_version(OLD_VERSION))
+        Self::new(first.with_version(CLUSTER_VERSION_MIN))
     }
 
     pub(super) fn with_version(&self, cluster_version: u16) -> Self {

@@ -70,7 +70,6 @@ impl Known {
             &self.topology,
             &self.layout,
             listed.map(|(node, it)| (*node, it)).collect(),
-            &BTreeMap::new(),
         )
     }
 }

@@ -7,9 +7,9 @@ use sterna_core::node::{Input, RequestId};
 use sterna_core::state::{self, tables};
 use sterna_core::tables::ItemKey;
 use sterna_core::{
-    Consistency, CursorQuery, Data, Duration, Feature, FeedAnswer, FeedCursor, FeedExpiry,
-    FeedPosition, FeedQuery, NodeId, Operation, Outcome, PartitionId, RecordKey, Request, Session,
-    VisibleValue, Wall, WhenBehind,
+    Consistency, CursorQuery, Data, Duration, FeedAnswer, FeedCursor, FeedExpiry, FeedPosition,
+    FeedQuery, NodeId, Operation, Outcome, PartitionId, RecordKey, Request, Session, VisibleValue,
+    Wall, WhenBehind,
 };
 use sterna_test_support::history::SimResult;
 
@@ -109,19 +109,12 @@ impl Simulation {
     pub(super) fn poll_feed(&mut self, node: NodeId) -> SimResult {
         let partitions = partitions_of(&self.machine(node)?.layout, TABLES);
         let partition = self.rng.choice(partitions).ok_or("there are no tables")?;
-        let has_cursors = Feature::FeedCursors.is_in(self.machine(node)?.layout.cluster_version);
         let id = self.tables.next_request();
         self.tables.feed_requests.insert(id, partition);
         let reader = self.tables.readers.entry(partition).or_default();
         reader.last_request = Some(id);
 
-        let index = partition.number();
-        let operation = if has_cursors || !reader.cursor.is_empty() {
-            Operation::FeedWithCursor(index, Box::new(reader.query()))
-        } else {
-            let query = Box::new(reader.query().query);
-            Operation::Feed { index, query }
-        };
+        let operation = Operation::FeedWithCursor(partition.number(), Box::new(reader.query()));
         let request = Box::new(Request {
             region: None,
             keyspace: partition.keyspace,

@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 use fastrand::Rng;
 use sterna_core::node::{Input, Layout, RequestId};
 use sterna_core::{
-    ColumnFamily, Consistency, Duration, Feature, KeyspaceId, KeyspaceKind, NodeId, Operation,
-    Outcome, PartitionId, Read, RegionId, Request, Session, Span, Time, WhenBehind,
+    ColumnFamily, Consistency, Duration, KeyspaceId, KeyspaceKind, NodeId, Operation, Outcome,
+    PartitionId, Read, RegionId, Request, Session, Span, Time, WhenBehind,
 };
 use sterna_tables::{Attempt, Error, ErrorKind, Freshness, RollForward};
 use sterna_test_support::bank::{self, Answer, Ledger};
@@ -103,9 +103,7 @@ pub(crate) fn add_keyspace(layout: &mut Layout, rng: &mut Rng) {
         keyspace.replicas = indexes
             .zip(keyspace.replicas.values().cloned().cycle())
             .collect();
-        if Feature::TableConflicts.is_in(layout.cluster_version) {
-            keyspace.rules.conflicts_kept_s = rng.u32(..5);
-        }
+        keyspace.rules.conflicts_kept_s = rng.u32(..5);
         layout.keyspaces.insert(TABLES, keyspace);
     }
 }
@@ -146,8 +144,7 @@ impl Simulation {
         }
 
         let layout = &self.machine(node)?.layout;
-        let has_redo_logs =
-            Feature::RedoLog.is_in(layout.cluster_version) && partition_count(layout, TABLES) > 1;
+        let has_redo_logs = partition_count(layout, TABLES) > 1;
         if has_redo_logs && !self.tables.are_alone && self.rng.u8(..4) == 0 {
             self.begin_beside(node, Work::Backup)?;
         }

@@ -3,12 +3,12 @@
 
 use fastrand::Rng;
 use sterna_core::state::tables::{definition, item};
-use sterna_core::tables::{ActionKind, ActionResult};
+use sterna_core::tables::{ActionKind, ActionResult, StreamView};
 use sterna_core::{COMMAND_MICROS_MAX, RegionId};
 use sterna_tables::{Coordinator, Error, ErrorKind, Item, Partitions};
 use sterna_test_support::bank::{self, Answer};
 use sterna_test_support::history::SimResult;
-use sterna_test_support::tables::{action, description, key, number, stream_view};
+use sterna_test_support::tables::{action, description, key, number};
 
 use crate::layout::{TABLES, partitions_of};
 use crate::simulation::{SECOND, Simulation};
@@ -69,10 +69,7 @@ impl Work {
                 )
                 .await
             }
-            Self::Follow(seen) if stream_view(coordinator).is_some() => {
-                seen.read_on(coordinator, call).await
-            }
-            Self::Follow(_) => Ok(Answer::Done),
+            Self::Follow(seen) => seen.read_on(coordinator, call).await,
             Self::Backup => back_up(partitions, group).await,
             Self::PutScratch => put(coordinator, SCRATCH, call, Some(DISTANT)).await,
             Self::DropScratch => {
@@ -103,7 +100,7 @@ async fn put(
         Err(error) if error.kind == ErrorKind::ResourceNotFound => {
             let mut expiring = description();
             expiring.time_to_live = Some(EXPIRY_ATTRIBUTE.to_owned());
-            expiring.stream = stream_view(coordinator);
+            expiring.stream = Some(StreamView::NewAndOldImages);
             coordinator
                 .define(name, &|present| {
                     Ok(present.unwrap_or_else(|| expiring.clone()))

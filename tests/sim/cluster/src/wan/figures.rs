@@ -24,17 +24,13 @@ impl Figures {
     }
 
     pub(crate) fn hold(&self) -> bool {
-        !self.misses_a_limit() && self.error.is_none()
+        !self.misses_a_limit && self.error.is_none()
     }
 
     /// The error of the run, or else the first limit that it has missed.
     pub(crate) fn result(&self) -> SimResult {
         let missed = self.lines.iter().find(|line| line.ends_with(" FAILED"));
         self.error.as_ref().or(missed).cloned().map_or(Ok(()), Err)
-    }
-
-    pub(super) fn misses_a_limit(&self) -> bool {
-        self.misses_a_limit
     }
 
     pub(super) fn note(&mut self, line: String) {

@@ -66,23 +66,4 @@ mod tests {
             assert!(figures.hold(), "seed {seed}, {fault}:\n{figures}");
         }
     }
-
-    /// Cluster version 8 repeats its messages by timers. The simulator must notice what that does to a full link.
-    #[test]
-    fn the_faults_of_version_8_are_found() {
-        let run = Run {
-            seed: 0,
-            cluster_version: 8,
-            is_traced: false,
-        };
-        for scenario in [
-            Scenario::Collapse,
-            Scenario::LargeValue,
-            Scenario::StuckRepair,
-            Scenario::SlowRegion,
-        ] {
-            let figures = scenario.run(run);
-            assert!(figures.misses_a_limit(), "{scenario:?}:\n{figures}");
-        }
-    }
 }

@@ -174,7 +174,7 @@ impl Messages {
             }
         }
 
-        for peer in host.subscriptions.uninformed(&simulation.layout) {
+        for peer in host.subscriptions.uninformed() {
             while let Some(counts) = host.subscriptions.next_counts(peer)
                 && let Some((via, message)) =
                     host.gateway

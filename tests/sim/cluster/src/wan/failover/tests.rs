@@ -1,4 +1,4 @@
-//! Fixed seeds, with the newest protocol and with the one before.
+//! The seeds that `cargo test-all` runs.
 
 use sterna_core::CLUSTER_VERSION;
 use sterna_test_support::mutation;
@@ -15,27 +15,6 @@ fn fixed_seeds_hold() {
             is_traced: false,
         });
         assert!(figures.hold(), "seed {seed}:\n{figures}");
-    }
-}
-
-#[test]
-fn the_faults_of_version_8_are_found() {
-    let runs = (0..12).map(|seed| Run {
-        seed,
-        cluster_version: 8,
-        is_traced: false,
-    });
-    let printed: String = runs.map(|run| run_seed(run).to_string()).collect();
-
-    for figure in [
-        "a session to move",
-        "a request with a session",
-        "a session that misses nothing",
-        "messages before their writes",
-        "messages lost at the cut",
-    ] {
-        let is_missed = |line: &str| line.contains(figure) && line.ends_with("FAILED");
-        assert!(printed.lines().any(is_missed), "{figure}:\n{printed}");
     }
 }
 
