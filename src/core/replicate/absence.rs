@@ -1,4 +1,4 @@
-//! Ends the incarnations of regions that are removed, and bounds what a cache keeps for those that are away (since cluster version 8).
+//! Ends the incarnations of regions that are removed, and bounds what a cache keeps for those that are away.
 //!
 //! When tombstones take too much space, the other regions *give up* such a region: they end its incarnation, and collect once without it.
 //! When it learns of that, it empties its copy, and is filled like a new region.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::state::{Command, State};
-use crate::{Duration, Feature, Origin, RegionId, VersionVector, Wall};
+use crate::{Duration, Origin, RegionId, VersionVector, Wall};
 
 use super::{Effect, RegionMessage, ReplicationContext, Replicator};
 
@@ -36,14 +36,8 @@ impl GivenUp {
 }
 
 impl Replicator {
-    /// The size limit of tombstones, if the partition is a cache that may evict any key.
-    fn garbage_bytes_max(&self, state: &State) -> Option<u64> {
-        let limit = self.settings.garbage_bytes_max;
-        limit.filter(|_| Feature::Floors.is_in(state.cluster_version))
-    }
-
     pub(super) fn may_be_emptied(&self, state: &State) -> bool {
-        state.cache.was_cache() || self.garbage_bytes_max(state).is_some()
+        state.cache.was_cache() || self.settings.garbage_bytes_max.is_some()
     }
 
     /// A region that no longer holds the partition gets a new incarnation, in which it makes no changes. Once all regions
@@ -76,7 +70,8 @@ impl Replicator {
         self.given_up
             .retain(|region, ended| known.get(region) <= Some(&ended.incarnation));
         let is_full = self
-            .garbage_bytes_max(state)
+            .settings
+            .garbage_bytes_max
             .is_some_and(|limit| state.cache.garbage_bytes() > limit);
         let peers = self.peers.iter();
         let (away, present): (Vec<_>, Vec<_>) = peers

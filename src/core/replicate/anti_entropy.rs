@@ -5,16 +5,13 @@ use crate::state::{Command, State, needs_of_repair};
 
 use super::{
     CompareResponse, Comparison, Effect, LocalState, Peer, ReplicationContext, Replicator,
-    Standing, Status, Subscription, unique_number,
+    Standing, Status, unique_number,
 };
 
 impl Replicator {
     /// The region that anti-entropy is comparing with.
     pub(crate) fn comparing_with(&self) -> Option<RegionId> {
-        match &self.legacy.comparison {
-            Some(legacy) => Some(legacy.peer()),
-            None => self.comparison.as_ref().map(Comparison::peer),
-        }
+        self.comparison.as_ref().map(Comparison::peer)
     }
 
     pub(super) fn on_compared(
@@ -47,19 +44,11 @@ impl Replicator {
         if let Some(comparison) = &mut self.comparison {
             comparison.on_repaired();
         }
-        if let Some(comparison) = &mut self.legacy.comparison {
-            comparison.on_repaired();
-        }
     }
 
     /// Runs anti-entropy with a region whose digest differs for a while although it has the same changes. If the changes
     /// differ, too, as they do while clients write, it runs less often.
-    pub(super) fn compare(
-        &mut self,
-        moment: ReplicationContext,
-        local: &LocalState<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn compare(&mut self, moment: ReplicationContext, local: &LocalState<'_>) {
         let now = moment.time;
         let comparing = self.comparing_with();
         let is_scanning = self.scan_source().is_some();
@@ -87,14 +76,10 @@ impl Replicator {
 
         let mut peers = self.peers.iter();
         if comparing.is_none()
-            && let Some((&region, peer)) = peers.find(|(_, peer)| self.is_due(moment, peer, local))
+            && let Some((&region, _)) = peers.find(|(_, peer)| self.is_due(moment, peer, local))
         {
-            if peer.streams(local.state) {
-                let first_id = unique_number(self.term, now) >> 1;
-                self.comparison = Some(Comparison::new(now, region, first_id));
-            } else {
-                self.begin_legacy_comparison(now, region, effects);
-            }
+            let first_id = unique_number(self.term, now) >> 1;
+            self.comparison = Some(Comparison::new(now, region, first_id));
             self.peers.entry(region).and_modify(|it| it.agreed_at = now);
         }
 
@@ -115,9 +100,8 @@ impl Replicator {
         let patience = if has_same_changes { every } else { every * 60 };
 
         // While a region catches up, a comparison would only find the backlog, and send it a second time.
-        let is_explained = |theirs: &Subscription| {
-            theirs.standing != Standing::Current || self.has_backlog(moment)
-        };
-        differs_for >= patience && !peer.subscription.as_deref().is_some_and(is_explained)
+        differs_for >= patience
+            && peer.subscription.standing == Standing::Current
+            && !self.has_backlog(moment)
     }
 }

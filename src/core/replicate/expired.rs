@@ -1,7 +1,7 @@
 //! Frees the space of expired values while another region is away.
 //!
 //! An expired version is its own tombstone, and tombstones stay until every region has them. But a tombstone needs no value. So
-//! from cluster version 2 on, the leader removes the values of expired versions. The result is merged like a repaired record, so a write
+//! the leader removes the values of expired versions. The result is merged like a repaired record, so a write
 //! that comes meanwhile wins. Every region does this by itself, with equal results.
 
 use crate::model::time::micros;

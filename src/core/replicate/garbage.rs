@@ -6,8 +6,7 @@ use crate::model::time::micros;
 use crate::replicate::expired::ExpiredValues;
 use crate::state::{Command, ExpiredPage, SWEEP_BUDGET, State, SweepProgress, Sweepable};
 use crate::{
-    COMMAND_MICROS_MAX, Coverage, Duration, Feature, RegionId, Rules, Time, Timestamp,
-    VersionVector, Wall,
+    COMMAND_MICROS_MAX, Coverage, Duration, RegionId, Rules, Time, Timestamp, VersionVector, Wall,
 };
 
 use super::absence::GivenUp;
@@ -133,8 +132,7 @@ impl Collector {
         let is_overdue = moment.wall.0.saturating_sub(garbage_at.0) > micros(GARBAGE_OVERDUE);
         if is_due {
             self.expired = ExpiredValues::default();
-        } else if is_overdue && Feature::ExpiryWithoutAllRegions.is_in(local.state.cluster_version)
-        {
+        } else if is_overdue {
             // A region that is away holds up the collection.
             let peers = regions.peers.values();
             let reachable = peers.filter(|peer| peer.is_heard(moment.time, regions.settings));

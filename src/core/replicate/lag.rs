@@ -7,7 +7,6 @@ use crate::state::{ReplicationBatch, State};
 use crate::{Dot, Duration, RegionId, Time, VersionVector, Wall};
 
 use super::sources::is_current;
-use super::staging::Filling;
 use super::{Peer, ReplicationContext, Replicator, Status};
 
 /// A lag is overestimated by at most one part in this many. So a backlog of a day costs about 250 milestones.
@@ -221,7 +220,7 @@ impl Replicator {
     pub(crate) fn has_caught_up(&self, state: &State) -> bool {
         self.peers.values().all(|peer| peer.status.is_some())
             && state.coverage.applied.includes(&self.first_seen)
-            && self.staging.filling == Filling::Done
+            && !self.is_filling()
     }
 
     /// Whether a new region has all data that it should have. One that `is_joining` must have heard from another region. `may_answer`

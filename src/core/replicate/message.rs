@@ -14,7 +14,7 @@ use crate::{
     Watermark,
 };
 
-use super::{DigestData, DigestRequest, DigestResponse};
+use super::{DigestRequest, DigestResponse};
 
 /// What a leader reports to the leaders of other regions.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -34,38 +34,38 @@ pub struct Status {
 /// A message between the leaders of one partition in two regions.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum RegionMessage {
-    /// The sender's state.
+    /// Retired. The previous release sends it until a new partition has risen from the first cluster version, and a message that cannot
+    /// be decoded would close the connection. So it is decoded, and dropped.
     Status(Status),
-    /// Changes.
+    /// Retired like [`RegionMessage::Status`].
     Page(ReplicationBatch),
-    /// The sender has truncated this change from its log, or cannot fit it into a message. If the receiver lacks it, it has to run
-    /// anti-entropy.
+    /// Retired like [`RegionMessage::Status`].
     Truncated(Dot),
-    /// A request of anti-entropy.
+    /// Retired like [`RegionMessage::Status`].
     DigestRequest(DigestRequest),
-    /// The answer to a [`RegionMessage::DigestRequest`].
+    /// Retired like [`RegionMessage::Status`].
     DigestResponse(DigestResponse),
-    /// Asks when the receiver's clients last used some keys that the sender may evict. Since cluster version 7.
+    /// Asks when the receiver's clients last used some keys that the sender may evict.
     IdleRequest {
         /// The sender's number for the request.
         id: u64,
         /// The tokens, in the order in which the sender has read them.
         tokens: Vec<Token>,
     },
-    /// The answer to a [`RegionMessage::IdleRequest`]. Since cluster version 7.
+    /// The answer to a [`RegionMessage::IdleRequest`].
     IdleResponse {
         /// The receiver's number for the request.
         id: u64,
         /// For each token, the milliseconds since its last use. `u32::MAX` if none is known.
         idle_ms: Vec<u32>,
     },
-    /// Replaces [`RegionMessage::Status`]. It may overtake the stream. Since cluster version 9.
+    /// The sender's state. It may overtake the stream.
     StreamStatus(Status, Box<Subscription>),
-    /// Replaces the other messages about records. Since cluster version 9.
+    /// Records, or a request for them.
     Stream(StreamMessage),
-    /// A watermark of the sender's region, or of a third one. Since cluster version 9.
+    /// A watermark of the sender's region, or of a third one.
     Watermark(Watermark),
-    /// Asks for watermarks. Since cluster version 9.
+    /// Asks for watermarks.
     WantWatermarks {
         /// Their region.
         of: RegionId,
@@ -74,7 +74,7 @@ pub enum RegionMessage {
         /// A session waits for one with at least this timestamp.
         needed: Timestamp,
     },
-    /// The sender pins a snapshot for a third region, and the receiver should, too. Since cluster version 10.
+    /// The sender pins a snapshot for a third region, and the receiver should, too.
     Pinned {
         /// The region that has asked.
         asker: RegionId,
@@ -110,7 +110,7 @@ pub struct Subscription {
     pub standing: Standing,
 }
 
-/// Whether a region has caught up with the others. Cluster version 9 encodes the first two as a boolean.
+/// Whether a region has caught up with the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Standing {
     /// It has.
@@ -118,7 +118,7 @@ pub enum Standing {
     Current,
     /// It is working off a backlog, which explains why its digest differs.
     Behind,
-    /// It is new or has parts of transactions, so other regions avoid it as a source. Since cluster version 10.
+    /// It is new or has parts of transactions, so other regions avoid it as a source.
     Torn,
 }
 
@@ -128,7 +128,7 @@ pub enum Standing {
 pub struct Handled {
     /// The number of the last [`StreamMessage`].
     pub message: Option<u64>,
-    /// For each origin, the entry of which it has only the first parts. Since cluster version 10.
+    /// For each origin, the entry of which it has only the first parts.
     pub parts: BTreeMap<Origin, PartsStatus>,
 }
 
@@ -209,7 +209,7 @@ pub enum StreamItem {
     Compare(CompareRequest),
     /// Its answer.
     Compared(CompareResponse),
-    /// Like [`StreamItem::Changes`], with a part of one entry. Since cluster version 10.
+    /// Like [`StreamItem::Changes`], with a part of one entry.
     Part(
         #[serde(with = "crate::state::with_clears")] ReplicationBatch,
         Vec<(RecordKey, Record)>,
@@ -245,9 +245,21 @@ pub struct CompareResponse {
 }
 
 impl RegionMessage {
+    /// Whether it belongs to the protocol that no node runs any more.
+    pub(super) fn is_retired(&self) -> bool {
+        matches!(
+            self,
+            Self::Status(_)
+                | Self::Page(_)
+                | Self::Truncated(_)
+                | Self::DigestRequest(_)
+                | Self::DigestResponse(_)
+        )
+    }
+
     /// The status, if this is one.
     pub fn status(&self) -> Option<&Status> {
-        if let Self::Status(status) | Self::StreamStatus(status, _) = self {
+        if let Self::StreamStatus(status, _) = self {
             return Some(status);
         }
         None
@@ -263,8 +275,7 @@ impl RegionMessage {
 
     /// The changes, if this has some from a log.
     pub fn page(&self) -> Option<&ReplicationBatch> {
-        if let Self::Page(page)
-        | Self::Stream(StreamMessage {
+        if let Self::Stream(StreamMessage {
             item: StreamItem::Changes(page, _) | StreamItem::Part(page, ..),
             ..
         }) = self
@@ -281,16 +292,6 @@ impl RegionMessage {
         };
 
         match self {
-            Self::Page(page) => {
-                visit_all(&page.records);
-                Some(&page.sender)
-            }
-            Self::DigestResponse(answer) => {
-                if let DigestData::Records(records) = &answer.found {
-                    visit_all(records);
-                }
-                Some(&answer.coverage)
-            }
             Self::Stream(message) => match &message.item {
                 StreamItem::Changes(page, _) | StreamItem::Part(page, ..) => {
                     visit_all(&page.records);
@@ -307,9 +308,11 @@ impl RegionMessage {
                 StreamItem::Probe | StreamItem::Compare(_) => None,
             },
             Self::Status(_)
-            | Self::StreamStatus(..)
+            | Self::Page(_)
             | Self::Truncated(_)
             | Self::DigestRequest(_)
+            | Self::DigestResponse(_)
+            | Self::StreamStatus(..)
             | Self::IdleRequest { .. }
             | Self::IdleResponse { .. }
             | Self::Watermark(_)

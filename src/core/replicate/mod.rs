@@ -14,13 +14,13 @@ mod early;
 mod expired;
 mod garbage;
 mod lag;
-mod legacy;
 mod message;
 mod numbering;
 mod outlines;
 mod parts;
 mod receive;
 mod rest;
+mod retired;
 mod scan;
 mod send;
 mod snapshots;
@@ -35,17 +35,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::state::{
-    BATCH_BYTES_MAX, Command, ExpiredPage, ExpiredQuery, PageQuery, Part, Reply, Rules, ScanCursor,
-    State, SweepProgress, Sweepable,
+    BATCH_BYTES_MAX, Command, ExpiredPage, ExpiredQuery, Part, Reply, Rules, ScanCursor, State,
+    SweepProgress, Sweepable,
 };
-use crate::{Duration, Feature, Limits, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
+use crate::{Duration, Limits, Origin, RegionId, Time, Timestamp, VersionVector, Wall};
 
 use backlog::Backlog;
 use comparison::Comparison;
 use early::EarlyMessages;
 use garbage::{Collector, Regions};
 use lag::Milestones;
-use legacy::{Legacy, LegacyPeer};
 use scan::Scan;
 use send::Stream;
 use sources::Detour;
@@ -54,12 +53,11 @@ use stalls::Stalls;
 use truncate::{LogReaders, Truncator};
 
 pub use lag::Completeness;
-pub(crate) use legacy::read_digests;
-pub use legacy::{DigestData, DigestRequest, DigestResponse};
 pub use message::{
     CompareRequest, CompareResponse, Handled, LinkLoad, PartsStatus, RegionMessage, ScanStatus,
     Standing, Status, StreamItem, StreamMessage, Subscription,
 };
+pub use retired::{DigestRequest, DigestResponse};
 pub use send::{StreamQuery, StreamRead};
 pub use snapshots::StreamSnapshot;
 pub use stalls::{Stall, StallCause};
@@ -85,9 +83,6 @@ pub struct Settings {
     pub entry_bytes_max: usize,
     /// Unacknowledged pages to one region, for each origin. If a partition commits more often in a round trip, changes wait.
     pub pages_in_flight_max: usize,
-    /// Up to cluster version 8: when a node has sent this many bytes of changes that are not acknowledged, each of its partitions sends
-    /// one page at a time.
-    pub send_window: usize,
     /// When a node is merging this many bytes of changes, further ones wait.
     pub merge_window: usize,
     /// The greatest size of a change log that is kept for regions that are behind, in bytes.
@@ -114,9 +109,7 @@ pub struct Settings {
     /// The greatest allowed difference between clocks. A change that is more than half of it ahead of this region's
     /// clock waits until it no longer is.
     pub max_offset: Duration,
-    /// Up to cluster version 8: the partition's number, and how many its keyspace has.
-    pub place: (u16, u16),
-    /// Fewer changes than these are not left to a scan. Up to cluster version 8, they do not wait for their partition's turn after an outage.
+    /// Fewer changes than these are not left to a scan.
     pub backlog_min: u64,
     /// In a cache that may forget any key: with more bytes of tombstones, regions that are away are given up.
     pub garbage_bytes_max: Option<u64>,
@@ -131,7 +124,6 @@ impl Default for Settings {
             page_bytes_max: 256 << 10,
             entry_bytes_max: BATCH_BYTES_MAX,
             pages_in_flight_max: 128,
-            send_window: 4 << 20,
             merge_window: 256 << 10,
             log_bytes_max: 64 << 20,
             log_reserve_bytes: 64 << 20,
@@ -144,14 +136,13 @@ impl Default for Settings {
             changes_kept: Duration::ZERO,
             compare_every: Duration::from_secs(10),
             max_offset: Duration::from_millis(500),
-            place: (0, 1),
             backlog_min: 64,
             garbage_bytes_max: None,
         }
     }
 }
 
-/// The clocks and the send window of the leader's node, at the time of a call.
+/// The clocks of the leader's node, at the time of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicationContext {
     /// For timeouts.
@@ -162,8 +153,6 @@ pub struct ReplicationContext {
     pub median: Wall,
     /// The hybrid logical clock.
     pub clock: Timestamp,
-    /// Whether many changes are on their way to other regions; see [`Settings::send_window`].
-    pub is_send_window_full: bool,
 }
 
 /// The leader's own state.
@@ -201,12 +190,6 @@ pub struct LinkState {
 pub enum Effect {
     /// Send a message to the leader in another region. It may be lost.
     Send(RegionId, RegionMessage),
-    /// Up to cluster version 8: read a page from the store for that region, and pass it to [`Replicator::on_page`].
-    ReadPage(RegionId, PageQuery),
-    /// Up to cluster version 8: answer a request of that region from the store.
-    ReadAnswer(RegionId, DigestRequest),
-    /// Up to cluster version 8: answer a request from the store, and pass the answer to [`Replicator::on_own_answer`].
-    ReadOwn(DigestRequest),
     /// Search the store for expired values, and pass them to [`Replicator::on_expired`].
     ReadExpired(ExpiredQuery),
     /// Answer [`StreamQuery::Pin`] at once, and pass the result to [`Replicator::on_read`] for that region.
@@ -221,8 +204,6 @@ pub enum Effect {
 #[derive(Debug, Default)]
 struct Peer {
     status: Option<Status>,
-    /// When that arrived.
-    status_at: Time,
     heard_at: Time,
     /// When the region last became reachable.
     reachable_since: Time,
@@ -230,8 +211,8 @@ struct Peer {
     delay: Duration,
     /// All changes that the region had made by this time have been applied here.
     as_of: Wall,
-    /// Came with the last status. `None` if the region uses the protocol of cluster version 8.
-    subscription: Option<Box<Subscription>>,
+    /// Came with the last status. It is empty before the first.
+    subscription: Subscription,
     /// The region gets a status without waiting for the interval.
     is_status_due: bool,
     /// The last [`Subscription::truncated`] that it was sent.
@@ -248,7 +229,6 @@ struct Peer {
     milestones: Milestones,
     link: LinkState,
     detour: Option<Detour>,
-    legacy: LegacyPeer,
     early: EarlyMessages,
     /// When a message of the region could not be decoded.
     undecodable_at: Option<Time>,
@@ -270,14 +250,14 @@ impl Peer {
 
     /// The last change of an origin that the region has merged or staged.
     fn received(&self, origin: Origin) -> u64 {
-        let staged = self.subscription.as_ref().map(|it| it.staged.get(origin));
-        self.applied(origin).max(staged.unwrap_or(0))
+        self.applied(origin)
+            .max(self.subscription.staged.get(origin))
     }
 
     /// The last change of an origin that the region has received, or is merging.
     fn accepted(&self, origin: Origin) -> u64 {
-        let merging = self.subscription.as_ref().map(|it| it.merging.get(origin));
-        self.received(origin).max(merging.unwrap_or(0))
+        self.received(origin)
+            .max(self.subscription.merging.get(origin))
     }
 
     /// The last change of an origin that the region will not need from a log.
@@ -288,18 +268,12 @@ impl Peer {
 
     /// The scan that fills the region.
     fn scan(&self) -> Option<&ScanStatus> {
-        self.subscription.as_ref()?.scan.as_ref()
+        self.subscription.scan.as_ref()
     }
 
     /// The last change of an origin that this region lacks, and cannot get from that region's log.
     fn truncated(&self, origin: Origin) -> u64 {
-        let subscription = self.subscription.as_ref();
-        subscription.map_or(0, |it| it.truncated.get(origin))
-    }
-
-    /// Whether both regions have left the protocol of cluster version 8.
-    fn streams(&self, state: &State) -> bool {
-        self.subscription.is_some() && Feature::Streaming.is_in(state.cluster_version)
+        self.subscription.truncated.get(origin)
     }
 }
 
@@ -326,10 +300,7 @@ pub struct Replicator {
     /// Until when statuses say that [a client is waiting](Subscription::is_waiting).
     waiting_until: Time,
     rest: rest::Rest,
-    legacy: Legacy,
     truncator: Truncator,
-    /// The cluster version of the last statuses.
-    told_version: u16,
     /// The last periodic status, and its time.
     last_status: Option<Status>,
     status_at: Time,
@@ -380,9 +351,7 @@ impl Replicator {
             stalls: Stalls::default(),
             waiting_until: Time(0),
             rest: rest::Rest::default(),
-            legacy: Legacy::default(),
             truncator: Truncator::default(),
-            told_version: 0,
             last_status: None,
             status_at: Time(0),
             first_seen: VersionVector::default(),
@@ -430,9 +399,8 @@ impl Replicator {
         self.update_backlogs(local);
         self.watch_for_stalls(moment.time, state);
         self.probe_streams(moment.time, effects);
-        self.run_legacy_timers(moment, state, effects);
         self.free_space(moment, local, effects);
-        self.compare(moment, local, effects);
+        self.compare(moment, local);
         self.rest_if_idle(moment.time, local);
     }
 
@@ -455,15 +423,12 @@ impl Replicator {
             self.given_up.clear();
         }
 
-        let adoptable = match &local.state.scan {
-            Some(scan) if scan.cursor == ScanCursor::End => Some(&scan.target),
-            Some(_) | None => self.legacy.comparison.as_ref().and_then(|it| it.adopting()),
-        };
+        let scan = local.state.scan.as_ref();
+        let complete_scan = scan.filter(|it| it.cursor == ScanCursor::End);
         let readers = LogReaders {
             peers: &self.peers,
             settings: &self.settings,
-            is_being_compared: self.is_being_compared(moment.time),
-            adoptable,
+            adoptable: complete_scan.map(|it| &it.target),
         };
         self.truncator
             .truncate_logs(moment.time, local.state, &readers, effects);
@@ -514,7 +479,6 @@ impl Replicator {
         if let Some(peer) = self.peers.get_mut(&region) {
             peer.is_status_due = true;
             peer.stream.on_new_path();
-            peer.legacy.rewind();
         }
     }
 
@@ -526,7 +490,6 @@ impl Replicator {
         self.collector.on_proposal_rejected();
         // It may have been a repair, without which the comparison is incomplete.
         self.comparison = None;
-        self.legacy.comparison = None;
     }
 
     /// The other regions.

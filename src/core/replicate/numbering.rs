@@ -14,10 +14,7 @@ impl Replicator {
                 return false;
             };
             let known = status.coverage.incarnations.get(&own.region);
-            let staged = peer
-                .subscription
-                .as_ref()
-                .map_or(0, |it| it.staged.get(own));
+            let staged = peer.subscription.staged.get(own);
 
             known <= Some(&own.incarnation) && peer.applied(own).max(staged) <= last
         };

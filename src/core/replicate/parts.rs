@@ -36,7 +36,7 @@ impl Replicator {
         } else {
             self.proposed_parts.insert(origin, part);
         }
-        self.propose_inbound(Inbound::Part(page, outlines, part), state, effects);
+        self.propose_inbound(Inbound::Part(page, outlines, part), effects);
     }
 
     /// The last change of an entry whose parts exceed the limit of staging. A scan must bring it, because that can overflow.

@@ -21,10 +21,12 @@ impl Replicator {
         state: &State,
         effects: &mut Vec<Effect>,
     ) {
-        self.rest.end();
-        if let RegionMessage::Status(status) = &message {
-            self.delay_catch_up(moment.time, from, status, state);
+        // Its sender repeats everything by the present protocol, once its partition has risen.
+        if message.is_retired() {
+            return;
         }
+
+        self.rest.end();
         let horizon = self.horizon(moment);
         // The sender may also relay the changes of all other regions.
         let early_max = self.settings.pages_in_flight_max * (self.peers.len() + 1);
@@ -52,7 +54,6 @@ impl Replicator {
                 }
                 if !is_page {
                     self.comparison.take_if(|it| it.peer() == from);
-                    self.legacy.comparison.take_if(|it| it.peer() == from);
                 }
             }
         }
@@ -65,7 +66,6 @@ impl Replicator {
         self.scan.proposed = None;
         self.scan.adopting = None;
         self.staging.proposed_step = None;
-        self.legacy.proposed.clear();
         self.tell_all();
     }
 
@@ -87,12 +87,6 @@ impl Replicator {
         }
 
         match message {
-            RegionMessage::Status(status) if self.is_overtaken(moment.time, from, &status) => {}
-            RegionMessage::Status(status) => {
-                self.follow_incarnations(moment, &status, state, effects);
-                self.on_status(moment, from, status, None, state);
-                self.send_legacy_pages(moment, from, state, effects);
-            }
             RegionMessage::Pinned { asker, round } => self.on_pinned(asker, round, state, effects),
             RegionMessage::StreamStatus(status, mut subscription) => {
                 // Only their source can go on with the parts of an entry.
@@ -100,18 +94,17 @@ impl Replicator {
                 parts.retain(|_, it| Some(it.source) == state.origin);
 
                 self.follow_incarnations(moment, &status, state, effects);
-                self.on_status(moment, from, status, Some(subscription), state);
+                self.on_status(moment, from, status, *subscription, state);
                 self.update_snapshots(moment.time, state, effects);
             }
             RegionMessage::Stream(message) => self.on_stream(moment, from, message, state, effects),
-            RegionMessage::Page(_)
+            // The first are retired. The others are about evictions and sessions, and change no data.
+            RegionMessage::Status(_)
+            | RegionMessage::Page(_)
             | RegionMessage::Truncated(_)
             | RegionMessage::DigestRequest(_)
-            | RegionMessage::DigestResponse(_) => {
-                self.on_legacy_message(moment.time, from, message, state, effects);
-            }
-            // These are about evictions and sessions, and change no data.
-            RegionMessage::IdleRequest { .. }
+            | RegionMessage::DigestResponse(_)
+            | RegionMessage::IdleRequest { .. }
             | RegionMessage::IdleResponse { .. }
             | RegionMessage::Watermark(_)
             | RegionMessage::WantWatermarks { .. } => {}
@@ -154,7 +147,7 @@ impl Replicator {
         moment: ReplicationContext,
         from: RegionId,
         mut status: Status,
-        subscription: Option<Box<Subscription>>,
+        subscription: Subscription,
         state: &State,
     ) {
         let Some(peer) = self.peers.get_mut(&from) else {
@@ -166,18 +159,14 @@ impl Replicator {
 
         // Answer at once if there is a new origin to subscribe to, or if a client there has begun to wait.
         let known = peer.status.as_ref().map(|last| &last.coverage.incarnations);
-        let is_waiting =
-            |it: &Option<Box<Subscription>>| it.as_ref().is_some_and(|it| it.is_waiting);
         peer.is_status_due |= known != Some(&status.coverage.incarnations);
-        peer.is_status_due |= is_waiting(&subscription) && !is_waiting(&peer.subscription);
+        peer.is_status_due |= subscription.is_waiting && !peer.subscription.is_waiting;
 
         peer.delay = Duration::from_micros(moment.wall.0.saturating_sub(status.sent_at.0));
         // The status was sent in the past, whatever the sender's clock shows.
         status.sent_at = status.sent_at.min(moment.wall);
         peer.milestones.on_status(from, &status, state);
-        peer.legacy.on_status(moment.time, &status);
         peer.status = Some(status);
-        peer.status_at = moment.time;
         peer.subscription = subscription;
 
         peer.acknowledge(moment.time);
@@ -257,6 +246,6 @@ impl Replicator {
             writer.milestones.on_changes(&page);
         }
 
-        self.propose_inbound(Inbound::Changes(page, outlines), state, effects);
+        self.propose_inbound(Inbound::Changes(page, outlines), effects);
     }
 }

@@ -2,7 +2,7 @@
 
 use sterna_consensus::LogIndex;
 
-use crate::{Duration, Feature, Time};
+use crate::{Duration, Time};
 
 use super::{LocalState, Replicator};
 
@@ -37,7 +37,6 @@ impl Replicator {
         }
 
         let is_busy = now.since(self.rest.applied_at) < IDLE_AFTER
-            || !Feature::Streaming.is_in(state.cluster_version)
             || state.staging.has_work()
             || self.comparison.is_some();
         if is_busy {

@@ -66,7 +66,7 @@ impl Replicator {
         let may_end = state.has_received(&scan.target.applied) || may_adopt(&scan.target, state);
         if may_end && self.scan.adopting.as_ref() != Some(&scan.target) {
             self.scan.adopting = Some(scan.target.clone());
-            self.propose_inbound(Inbound::EndScan, state, effects);
+            self.propose_inbound(Inbound::EndScan, effects);
         }
     }
 
@@ -79,7 +79,7 @@ impl Replicator {
     ) {
         if self.scan.source.is_some() && batch.continues(&self.accepted_cursor(state)) {
             self.scan.proposed = Some(batch.to.clone());
-            self.propose_inbound(Inbound::Scan(batch), state, effects);
+            self.propose_inbound(Inbound::Scan(batch), effects);
         }
     }
 
@@ -142,7 +142,7 @@ impl Replicator {
 
         let candidates = self.peers.iter().filter_map(|(&region, peer)| {
             let has = |dot: &Dot| peer.applied(dot.origin) >= dot.number;
-            if !peer.streams(state) || !self.is_reachable(now, region) || !missing.iter().any(has) {
+            if !self.is_reachable(now, region) || !missing.iter().any(has) {
                 return None;
             }
 

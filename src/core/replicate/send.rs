@@ -49,7 +49,7 @@ pub enum StreamQuery {
 pub enum StreamRead {
     /// A batch of a change log, which may be a part.
     Changes(ReplicationBatch, Option<Box<Part>>),
-    /// The log lacks this change, or it is too large for a batch of cluster version 9.
+    /// The log lacks this change.
     Unsendable(Dot),
     /// A batch of a scan, and the [shares](ScanCursor::share) of the partition at which it begins and ends.
     Scan(Box<ScanBatch>, [u32; 2]),
@@ -90,7 +90,7 @@ enum Work {
 struct LogStream {
     in_flight: InFlight<ChangeLogPosition>,
     sent_early: SentEarly,
-    /// This change is too large for a batch. Finding that out is slow, so it is not read again.
+    /// A read has not found this change in the log. It is not read again, and a scan brings it.
     unsendable: Option<u64>,
 }
 
@@ -163,16 +163,11 @@ impl Stream {
         }
     }
 
-    /// Goes back, and waits for a status. The region may have got more than its last one says, or have restarted.
+    /// Goes back to what the region has accepted, and waits for a status. The region may have got more than its last one says, or have restarted.
     pub(super) fn on_new_path(&mut self) {
-        self.rewind();
-        self.awaits_status = true;
-    }
-
-    /// Goes back to what the region has accepted.
-    fn rewind(&mut self) {
         self.logs.clear();
         self.scan = InFlight::default();
+        self.awaits_status = true;
     }
 
     pub(super) fn on_request(&mut self, request: CompareRequest) {
@@ -206,8 +201,9 @@ impl Peer {
         self.stream.awaits_status = false;
 
         let handled = self.handled_there();
-        let (Some(status), Some(subscription)) = (&self.status, &self.subscription) else {
-            return self.stream.rewind();
+        let subscription = &self.subscription;
+        let Some(status) = &self.status else {
+            return;
         };
 
         for (origin, log) in &mut self.stream.logs {
@@ -238,13 +234,13 @@ impl Peer {
     /// The changes that the region lacks, and that the logs cannot give it.
     pub(super) fn unsendable(&self, state: &State) -> VersionVector {
         let mut unsendable = VersionVector::default();
-        if !self.streams(state) {
+        if self.status.is_none() {
             return unsendable;
         }
 
         for (&origin, log) in &state.logs {
             let sent = self.sent_upto(origin);
-            if sent < log.start || self.is_too_large(origin, sent.saturating_add(1)) {
+            if sent < log.start || self.is_unsendable(origin, sent.saturating_add(1)) {
                 let number = log.start.max(sent.saturating_add(1));
                 unsendable.add(Dot { origin, number });
             }
@@ -254,7 +250,7 @@ impl Peer {
 
     /// The last message of this stream that the region has handled. Its status may still name one of an earlier leader.
     fn handled_there(&self) -> Option<u64> {
-        let handled = self.subscription.as_ref()?.handled.message;
+        let handled = self.subscription.handled.message;
         handled.filter(|number| self.stream.numbers.contains(number))
     }
 
@@ -265,9 +261,7 @@ impl Peer {
     /// Where the next batch of a log begins.
     fn sent_position(&self, origin: Origin) -> ChangeLogPosition {
         let mut accepted = ChangeLogPosition::after(self.accepted(origin));
-        if let Some(subscription) = &self.subscription
-            && let Some(parts) = subscription.handled.parts.get(&origin)
-        {
+        if let Some(parts) = self.subscription.handled.parts.get(&origin) {
             accepted = accepted.max(parts.accepted);
         }
 
@@ -275,7 +269,7 @@ impl Peer {
         log.map_or(accepted, |log| log.in_flight.next(&accepted))
     }
 
-    fn is_too_large(&self, origin: Origin, number: u64) -> bool {
+    fn is_unsendable(&self, origin: Origin, number: u64) -> bool {
         let log = self.stream.logs.get(&origin);
         log.is_some_and(|log| log.unsendable == Some(number))
     }
@@ -294,7 +288,7 @@ impl Peer {
             let start = state.log_start(*origin);
             let log = stream.logs.get(origin);
             (start..state.coverage.applied.get(*origin)).contains(&sent)
-                && !self.is_too_large(*origin, sent + 1)
+                && !self.is_unsendable(*origin, sent + 1)
                 && log.is_none_or(|log| log.in_flight.has_room(now, batches_max))
         };
         let wanted = self.status.iter().flat_map(|it| &it.wants).copied();
@@ -336,14 +330,11 @@ impl Peer {
         );
 
         // An outline may have been the cause of the refusal, and would be again.
-        if !was_refused
-            && let Some(status) = &self.status
-            && let Some(subscription) = &self.subscription
-        {
+        if !was_refused && let Some(status) = &self.status {
             let applied = &status.coverage.applied;
             outlines.extend(abridge_scanned(
                 &mut page,
-                &subscription.scanned,
+                &self.subscription.scanned,
                 applied,
                 outline_bytes_min,
             ));
@@ -426,7 +417,7 @@ impl Replicator {
                     return None;
                 };
                 let has = peer.status.as_ref()?.coverage.applied.clone();
-                let scanned = peer.subscription.as_ref()?.scanned.clone();
+                let scanned = peer.subscription.scanned.clone();
                 StreamQuery::Scan(ScanQuery {
                     from,
                     has,
@@ -537,7 +528,7 @@ impl Replicator {
         let peer = self.peers.get(&to)?;
         if peer.stream.is_reading
             || peer.stream.awaits_status
-            || !peer.streams(state)
+            || peer.status.is_none()
             || !self.may_be_reachable(now, to)
             || state.cache.is_emptying()
             || state.staging.is_within_frontier()
@@ -550,7 +541,7 @@ impl Replicator {
         let requested = peer.work(now, self.settings.pages_in_flight_max, state);
 
         // A new region may have parts of transactions. It serves those that have some, too, or two new ones could wait for each other.
-        let may_pass_on = !self.is_filling(state) || peer.is_torn();
+        let may_pass_on = !self.is_filling() || peer.is_torn();
         let own = state.origin.map(Work::Changes);
         let allowed = requested.filter(|work| may_pass_on || Some(*work) == own);
 

@@ -59,7 +59,7 @@ impl Replicator {
                 peer.snapshot = None;
             }
 
-            let round = peer.subscription.as_ref().map_or(0, |it| it.snapshot_round);
+            let round = peer.subscription.snapshot_round;
             let is_asked = std::mem::replace(&mut peer.snapshot_round, round) < round;
             if is_asked && peer.lacks_snapshot(state) {
                 effects.push(Effect::Pin(*region));
@@ -68,7 +68,7 @@ impl Replicator {
         }
 
         // Like a marker of Chandy and Lamport: the other sources pin before they merge a change that this snapshot lacks.
-        if self.is_causal(state) {
+        if self.staging.is_causal {
             for (asker, round) in pinned {
                 let sources = self.peers.keys().filter(|region| **region != asker);
                 effects.extend(

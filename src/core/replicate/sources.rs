@@ -28,15 +28,12 @@ pub(super) struct Detour {
 impl Peer {
     /// Whether the records of the region may have parts of transactions.
     pub(super) fn is_torn(&self) -> bool {
-        self.subscription
-            .as_ref()
-            .is_some_and(|it| it.standing == Standing::Torn)
+        self.subscription.standing == Standing::Torn
     }
 
-    /// The link from the region to this one. That of an older release is left alone, like one with a cap.
+    /// The link from the region to this one.
     pub(super) fn inbound_load(&self) -> LinkLoad {
-        let subscription = self.subscription.as_ref();
-        subscription.map_or(LinkLoad::Capped, |it| it.load)
+        self.subscription.load
     }
 }
 

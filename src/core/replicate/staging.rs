@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::state::{Command, Inbound, Queue, StagingLimits, StagingMode, State, Step};
-use crate::{Dot, Duration, Feature, Limits, Origin, Time, VersionVector};
+use crate::{Dot, Duration, Limits, Origin, Time, VersionVector};
 
 use super::sources::is_current;
 use super::{Effect, Replicator};
@@ -16,7 +16,7 @@ const WHOLE_STATE_WAIT: Duration = Duration::from_secs(30);
 
 /// Why a new region refuses clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Filling {
+enum Filling {
     /// Nothing need be staged meanwhile.
     LacksData,
     Torn,
@@ -33,8 +33,8 @@ pub(super) struct StagingWatch {
     /// See [`Subscription::snapshot_round`](super::Subscription::snapshot_round).
     pub(super) snapshot_round: u64,
     is_space_low: bool,
-    is_causal: bool,
-    pub(super) filling: Filling,
+    pub(super) is_causal: bool,
+    filling: Filling,
     /// When a new region last lacked data.
     filling_at: Option<Time>,
     /// The staged changes of which their senders were told.
@@ -53,14 +53,9 @@ pub(super) struct StagingWatch {
 }
 
 impl Replicator {
-    pub(super) fn propose_inbound(
-        &self,
-        inbound: Inbound,
-        state: &State,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn propose_inbound(&self, inbound: Inbound, effects: &mut Vec<Effect>) {
         let limits = StagingLimits {
-            mode: self.staging_mode(state),
+            mode: self.staging_mode(),
             step_bytes: self.settings.reveal_step_bytes,
             outline_bytes_min: self.settings.outline_bytes_min,
         };
@@ -108,9 +103,7 @@ impl Replicator {
     /// Whether a new region should refuse clients a little longer.
     pub(super) fn awaits_whole_state(&self, now: Time, state: &State) -> bool {
         let filled_at = self.staging.filling_at.unwrap_or(self.began_at);
-        Feature::Streaming.is_in(state.cluster_version)
-            && now.since(filled_at) < WHOLE_STATE_WAIT
-            && self.may_become_whole(now, state)
+        now.since(filled_at) < WHOLE_STATE_WAIT && self.may_become_whole(now, state)
     }
 
     pub(super) fn continue_staging(&mut self, now: Time, state: &State, effects: &mut Vec<Effect>) {
@@ -134,7 +127,7 @@ impl Replicator {
             && let Some(step) = self.next_step(now, is_stuck, state)
         {
             self.staging.proposed_step = Some(stored.steps());
-            self.propose_inbound(Inbound::Step(stored.steps(), step), state, effects);
+            self.propose_inbound(Inbound::Step(stored.steps(), step), effects);
         }
     }
 
@@ -165,19 +158,15 @@ impl Replicator {
     }
 
     /// Whether this region is new, and keeps what it has received so far from the others, as it does from clients.
-    pub(super) fn is_filling(&self, state: &State) -> bool {
-        self.staging.filling != Filling::Done && Feature::EarlyRemovals.is_in(state.cluster_version)
+    pub(super) fn is_filling(&self) -> bool {
+        self.staging.filling != Filling::Done
     }
 
-    pub(super) fn is_causal(&self, state: &State) -> bool {
-        self.staging.is_causal && Feature::CausalOrder.is_in(state.cluster_version)
-    }
-
-    fn staging_mode(&self, state: &State) -> StagingMode {
+    fn staging_mode(&self) -> StagingMode {
         StagingMode {
             may_stage: self.staged_bytes_max() > 0,
-            is_filling: self.is_filling(state),
-            is_causal: self.is_causal(state),
+            is_filling: self.is_filling(),
+            is_causal: self.staging.is_causal,
         }
     }
 
@@ -207,8 +196,7 @@ impl Replicator {
 
         // Snapshots of several regions fit together if they are taken at about the same time. So all wait for the slowest.
         let is_round_open = self.peers.iter().any(|(region, peer)| {
-            let has_snapshot = peer.subscription.as_ref().is_some_and(|it| it.has_snapshot);
-            has_snapshot && self.is_reachable(now, *region)
+            peer.subscription.has_snapshot && self.is_reachable(now, *region)
         });
         if is_stalled && !is_round_open {
             self.staging.snapshot_round += 1;

@@ -109,10 +109,7 @@ impl Replicator {
         let before = std::mem::take(&mut self.stalls.0);
 
         for (&origin, source) in &self.sources {
-            // The comparisons of the older protocol show no progress until they end.
-            let has_more = |it: &Peer| {
-                it.streams(state) && it.applied(origin) > state.coverage.applied.get(origin)
-            };
+            let has_more = |it: &Peer| it.applied(origin) > state.coverage.applied.get(origin);
             if !self.is_reachable(now, *source) || !self.peers.get(source).is_some_and(has_more) {
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Tells the other regions what this one has, and what it wants from each.
 
 use crate::state::State;
-use crate::{Feature, RegionId, Time};
+use crate::{RegionId, Time};
 
 use super::{
     Effect, Handled, LocalState, Peer, RegionMessage, ReplicationContext, Replicator, Standing,
@@ -16,8 +16,6 @@ impl Replicator {
 
     /// A client waits until other regions have some changes.
     pub(crate) fn on_client_waiting(&mut self, now: Time) {
-        self.end_catch_up_delay();
-
         if now >= self.waiting_until {
             self.tell_all();
         }
@@ -43,12 +41,6 @@ impl Replicator {
             return;
         }
 
-        // The other regions use the old protocol until they hear of an upgrade.
-        if self.told_version != state.cluster_version {
-            self.told_version = state.cluster_version;
-            self.tell_all();
-        }
-
         self.acknowledge_merges(state);
         let is_periodic = self.is_interval_over(moment.time, local);
         if !is_periodic && !self.has_status_due() {
@@ -69,12 +61,8 @@ impl Replicator {
                     wants: self.wants_from(moment, region, state),
                     ..status.clone()
                 };
-                let message = match self.subscription(moment, region, peer, state) {
-                    Some(subscription) => {
-                        RegionMessage::StreamStatus(status, Box::new(subscription))
-                    }
-                    None => RegionMessage::Status(status),
-                };
+                let subscription = self.subscription(moment, region, peer, state);
+                let message = RegionMessage::StreamStatus(status, Box::new(subscription));
                 effects.push(Effect::Send(region, message));
             }
         }
@@ -133,15 +121,14 @@ impl Replicator {
             self.acknowledged.add(dot);
             let source = self.sources.get(&dot.origin);
             for (region, peer) in &mut self.peers {
-                let may_be_waiting = peer.subscription.as_ref().is_none_or(|it| it.is_waiting);
+                let may_be_waiting = peer.status.is_none() || peer.subscription.is_waiting;
                 peer.is_status_due |= may_be_waiting || source == Some(region);
             }
         }
     }
 
     fn standing(&self, moment: ReplicationContext, state: &State) -> Standing {
-        let may_be_torn = self.is_filling(state) || self.may_become_whole(moment.time, state);
-        if may_be_torn && Feature::EarlyRemovals.is_in(state.cluster_version) {
+        if self.is_filling() || self.may_become_whole(moment.time, state) {
             Standing::Torn
         } else if self.has_backlog(moment) {
             Standing::Behind
@@ -150,21 +137,16 @@ impl Replicator {
         }
     }
 
-    /// `None` up to cluster version 8.
     fn subscription(
         &self,
         moment: ReplicationContext,
         region: RegionId,
         peer: &Peer,
         state: &State,
-    ) -> Option<Subscription> {
-        if !Feature::Streaming.is_in(state.cluster_version) {
-            return None;
-        }
-
+    ) -> Subscription {
         let proposed = self.proposed.iter();
         let merging = proposed.filter(|dot| dot.number > state.received(dot.origin));
-        Some(Subscription {
+        Subscription {
             handled: Handled {
                 message: peer.handled,
                 parts: self.parts_status(state),
@@ -179,6 +161,6 @@ impl Replicator {
             load: peer.link.load,
             is_waiting: moment.time < self.waiting_until,
             standing: self.standing(moment, state),
-        })
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::state::{ChangeLog, Command, State};
-use crate::{Coverage, Dot, Duration, Feature, Origin, RegionId, Time, VersionVector};
+use crate::{Coverage, Dot, Duration, Origin, RegionId, Time, VersionVector};
 
 use super::{Effect, Peer, STEPS_MAX, Settings};
 
@@ -45,19 +45,13 @@ impl KeptChanges {
 pub(super) struct LogReaders<'a> {
     pub(super) peers: &'a BTreeMap<RegionId, Peer>,
     pub(super) settings: &'a Settings,
-    /// Up to cluster version 8: whether a region is being repaired from this one.
-    pub(super) is_being_compared: bool,
     /// The changes that this region has got outside their logs, and is about to adopt.
     pub(super) adoptable: Option<&'a Coverage>,
 }
 
 impl LogReaders<'_> {
     /// The change after which the regions that are catching up need a log. Without it, they would begin one scan after the other.
-    fn needed_after(&self, now: Time, origin: Origin, state: &State) -> u64 {
-        if !Feature::Streaming.is_in(state.cluster_version) {
-            return u64::MAX;
-        }
-
+    fn needed_after(&self, now: Time, origin: Origin) -> u64 {
         let peers = self.peers.values();
         let present = peers.filter(|peer| peer.is_heard(now, self.settings));
         let needs = present.map(|peer| peer.provided(origin));
@@ -88,8 +82,7 @@ impl Truncator {
         readers: &LogReaders<'_>,
         effects: &mut Vec<Effect>,
     ) {
-        let factor = if readers.is_being_compared { 2 } else { 1 };
-        let bytes_max = readers.settings.log_bytes_max.saturating_mul(factor);
+        let bytes_max = readers.settings.log_bytes_max;
         let reserve = readers.settings.log_reserve_bytes.max(bytes_max);
         let kept = readers.settings.changes_kept;
         let outdated = self.kept.update(now, kept, &state.coverage.applied);
@@ -112,7 +105,7 @@ impl Truncator {
             } else if log.bytes > bytes_max.saturating_add(reserve) {
                 all_have.max(half)
             } else if log.bytes > bytes_max {
-                all_have.max(half.min(readers.needed_after(now, origin, state)))
+                all_have.max(half.min(readers.needed_after(now, origin)))
             } else {
                 all_have.min(outdated.get(origin))
             };

@@ -38,7 +38,6 @@ impl Leader {
             wall: Wall(micros),
             median: Wall(micros),
             clock: Timestamp { micros, logical: 0 },
-            is_send_window_full: false,
         };
         let local = LocalState {
             state: &self.state,

@@ -9,6 +9,7 @@ mod deletes;
 mod feed;
 mod listings;
 mod merging;
+mod migration;
 mod new_region;
 mod pages;
 mod parts;
@@ -227,7 +228,6 @@ impl Cluster {
             wall: Wall(clock.micros),
             median: Wall(clock.micros),
             clock,
-            is_send_window_full: false,
         }
     }
 
@@ -417,9 +417,6 @@ impl Cluster {
                     region
                         .replicator
                         .on_expired(now.time, page, state, &mut more);
-                }
-                Effect::ReadPage(..) | Effect::ReadAnswer(..) | Effect::ReadOwn(_) => {
-                    panic!("the old protocol: {effect:?}");
                 }
             }
             queue.extend(more);

@@ -3,7 +3,6 @@
 use super::streams::{connected, sized};
 use super::*;
 use crate::model::codec;
-use crate::replicate::{Handled, Standing};
 
 /// EU has half of the parts of an entry of 2 MB, and nobody else can send them.
 fn half_sent() -> Cluster {
@@ -128,27 +127,4 @@ fn a_part_with_a_later_write_waits_for_the_rest_of_its_transaction() {
     assert_eq!(cluster.values(EU, "key-0"), cluster.values(EU, "key-199"));
     cluster.run(1);
     cluster.assert_whole_and_tidy();
-}
-
-#[test]
-fn without_parts_statuses_and_commands_have_the_bytes_of_version_9() {
-    for message in [None, Some(300)] {
-        let handled = Handled {
-            message,
-            ..Handled::default()
-        };
-        assert_eq!(codec::encode(1, &handled), codec::encode(1, &message));
-    }
-
-    let modes = [false, true].map(|may_stage| StagingMode {
-        may_stage,
-        ..StagingMode::default()
-    });
-    assert_eq!(codec::encode(1, &modes), codec::encode(1, &[false, true]));
-
-    let standings = [Standing::Current, Standing::Behind];
-    assert_eq!(
-        codec::encode(1, &standings),
-        codec::encode(1, &[false, true])
-    );
 }

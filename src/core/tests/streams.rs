@@ -452,20 +452,6 @@ fn a_long_backlog_starts_no_comparison_on_either_side() {
 }
 
 #[test]
-fn a_late_status_of_the_old_protocol_repeats_nothing() {
-    let mut cluster = connected(&[US, EU]);
-    let late = cluster.region(US).replicator.status(EU).unwrap().clone();
-    cluster.write(US, "k", sized(100_000));
-    cluster.run(1);
-
-    cluster
-        .in_flight
-        .insert((EU, US), [RegionMessage::Status(late)].into());
-    cluster.run(1);
-    assert!(cluster.all_sent_bytes() < 150_000);
-}
-
-#[test]
 fn the_backlog_and_the_lag_stay_true_in_a_scan_of_one_large_key() {
     let mut cluster = connected(&[US, EU]);
     cluster.settings.page_bytes_max = 10_000;
