@@ -27,6 +27,7 @@ mod pauses;
 mod pubsub;
 mod reads;
 mod rebalance;
+mod recorded;
 mod region_clocks;
 mod regions;
 mod requests;
