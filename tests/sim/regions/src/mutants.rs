@@ -145,7 +145,7 @@ const RULES: &[Rule] = &[
     rule(
         "5: DEL of a missing key writes",
         "evaluator/object/mod.rs",
-        "end == End::Deleted && has_floors && !life.is_single_region",
+        "end == End::Deleted && !life.is_single_region",
         "false",
     ),
     rule(
@@ -241,7 +241,7 @@ const RULES: &[Rule] = &[
     rule(
         "8: and with its expiry",
         "core/state/redis/dependencies.rs",
-        "(self.sends_expiries || matches!(record, Record::Expired(_)))",
+        "KeyType::of(&key.element).is_some()",
         "false",
     ),
     rule(
@@ -355,7 +355,7 @@ const RULES: &[Rule] = &[
     rule(
         "an early removal is no change of the region that it reaches",
         "core/state/record_merge.rs",
-        "!Feature::EarlyRemovals.is_in(cluster_version)",
+        "!Rule::EarlyRemovals.is_in(cluster_version)",
         "true",
     ),
     rule(

@@ -8,16 +8,14 @@ use sterna_consensus::Position;
 use sterna_core::deletion_log::is_flushes_key;
 use sterna_core::node::{Query, QueryAnswer, answer, encode};
 use sterna_core::replicate::{
-    DigestData, DigestRequest, DigestResponse, Effect, LinkLoad, LinkState, LocalState,
-    RegionMessage, ReplicationContext, Replicator, Settings, StreamQuery,
+    Effect, LinkLoad, LinkState, LocalState, RegionMessage, ReplicationContext, Replicator,
+    Settings, Status, StreamQuery,
 };
-use sterna_core::state::{
-    HEAD_BYTES_MAX, Outgoing, Records, expired_values, leaf_records, read_record,
-};
+use sterna_core::state::{HEAD_BYTES_MAX, Records, expired_values, read_record};
 use sterna_core::{
-    ColumnFamily, Command, Dot, Duration, Element, KeyspaceId, Memory, Origin, PartitionId, Read,
-    Record, RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time, Timestamp, Version,
-    VersionVector, Wall,
+    CLUSTER_VERSION_MIN, ColumnFamily, Command, Dot, Duration, Element, KeyspaceId, Memory, Origin,
+    PartitionId, Read, Record, RecordKey, RegionId, Reply, Rules, Span, StateMachine, Time,
+    Timestamp, Version, VersionVector, Wall,
 };
 
 /// `Err` says why a run failed.
@@ -84,7 +82,6 @@ pub(crate) fn settings(rng: &Rng) -> Settings {
         staged_bytes_max,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
-        place: (1, 2),
         backlog_min: 2,
         ..Settings::default()
     }
@@ -254,8 +251,30 @@ impl Network {
             ));
         }
         self.record(id, at, &command)?;
-        self.tick(id)?;
+
+        if self.region(id)?.is_old() {
+            self.send_retired_statuses(id)?;
+        } else {
+            self.tick(id)?;
+        }
         Ok(Some(reply))
+    }
+
+    /// Does what the previous release does until a partition has risen. The receivers must ignore it, however late it comes.
+    fn send_retired_statuses(&mut self, id: RegionId) -> SimResult {
+        let sent_at = self.time_at(id)?.median;
+        let local = self.region(id)?.local();
+        let status = Status {
+            coverage: local.state.coverage.clone(),
+            closed_timestamp: local.state.closed_timestamp,
+            root: local.root,
+            wants: Vec::new(),
+            sent_at,
+        };
+
+        let others = self.ids().into_iter().filter(|to| *to != id);
+        let sends = others.map(|to| Effect::Send(to, RegionMessage::Status(status.clone())));
+        self.run_effects(id, sends.collect())
     }
 
     fn time_at(&mut self, id: RegionId) -> SimResult<ReplicationContext> {
@@ -265,11 +284,14 @@ impl Network {
             wall: Wall(clock.micros),
             median: Wall(clock.micros),
             clock,
-            is_send_window_full: self.now.is_multiple_of(2),
         })
     }
 
     pub(crate) fn tick(&mut self, id: RegionId) -> SimResult {
+        if self.region(id)?.is_old() {
+            return Ok(());
+        }
+
         let now = self.time_at(id)?;
         let mut effects = Vec::new();
         self.region(id)?.on_state(now, &mut effects);
@@ -302,24 +324,6 @@ impl Network {
                     }
                 }
                 Effect::Propose(command) => self.region(id)?.log.push_back(command),
-                Effect::ReadPage(to, query) => {
-                    let Region {
-                        partition,
-                        machine,
-                        store,
-                        replicator,
-                        ..
-                    } = self.region(id)?;
-                    let state = machine.state();
-                    let page = state
-                        .page(*partition, query, &records(*partition, store)?)
-                        .map_err(text)?;
-                    replicator.on_page(now, to, query, page, state, &mut more);
-                }
-                Effect::ReadAnswer(to, request) => {
-                    let answer = self.region(id)?.answer(request)?;
-                    more.push(Effect::Send(to, RegionMessage::DigestResponse(answer)));
-                }
                 Effect::Pin(to) => more = self.region(id)?.read(now.time, to, StreamQuery::Pin)?,
                 Effect::GivenUp(_) => {}
                 Effect::ReadExpired(query) => {
@@ -333,11 +337,6 @@ impl Network {
                     let page = expired_values(*partition, query, &records(*partition, store)?)
                         .map_err(text)?;
                     replicator.on_expired(now.time, page, machine.state(), &mut more);
-                }
-                Effect::ReadOwn(request) => {
-                    let region = self.region(id)?;
-                    let answer = region.answer(request)?;
-                    region.replicator.on_own_answer(now.time, answer, &mut more);
                 }
             }
             todo.extend(more);
@@ -374,6 +373,10 @@ impl Network {
     }
 
     fn receive(&mut self, from: RegionId, to: RegionId, message: RegionMessage) -> SimResult {
+        if self.region(to)?.is_old() {
+            return Ok(());
+        }
+
         self.trace(|| format!("{} -> {}: {message:?}", from.0, to.0));
         let now = self.time_at(to)?;
         let mut effects = Vec::new();
@@ -441,6 +444,11 @@ fn local(machine: &StateMachine) -> LocalState<'_> {
 }
 
 impl Region {
+    /// Whether its partition has yet to rise to a cluster version at which nodes run. Until then, it only applies old entries.
+    pub(crate) fn is_old(&self) -> bool {
+        self.machine.state().cluster_version < CLUSTER_VERSION_MIN
+    }
+
     fn records(&self) -> Vec<(RecordKey, Option<Record>)> {
         let mut found = Vec::new();
         let read = Records::open(self.partition, &self.store).and_then(|store| {
@@ -561,34 +569,5 @@ impl Region {
         let mut effects = Vec::new();
         self.replicator.on_read(now, to, read, &mut effects);
         Ok(effects)
-    }
-
-    fn answer(&self, request: DigestRequest) -> SimResult<DigestResponse> {
-        let store = &records(self.partition, &self.store)?;
-        let found = match &request {
-            DigestRequest::Children(nodes) => {
-                let children = nodes
-                    .iter()
-                    .map(|node| self.machine.digest().children(*node).unwrap_or_default());
-                DigestData::Children(children.collect())
-            }
-            DigestRequest::Leaves { ranges, after } => {
-                let records = leaf_records(self.partition, 1, ranges, after.as_ref(), 2, store);
-                DigestData::Leaves(records.map_err(text)?)
-            }
-            DigestRequest::Records(keys) => {
-                let mut outgoing =
-                    Outgoing::new(self.partition, self.machine.state().cluster_version);
-                for key in keys.iter().cloned() {
-                    outgoing.read(key, store).map_err(text)?;
-                }
-                DigestData::Records(outgoing.records)
-            }
-        };
-        Ok(DigestResponse {
-            request,
-            coverage: self.machine.state().coverage.clone(),
-            found,
-        })
     }
 }

@@ -7,12 +7,13 @@ use fastrand::Rng;
 use sterna_core::replicate::Settings;
 use sterna_core::state::{counter, element, value};
 use sterna_core::{
-    CLUSTER_VERSION, Command, Deletion, Dot, Element, IdempotencyKey, KeyChange, Memory,
-    PartitionId, Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Command, Deletion, Dot, Element, IdempotencyKey,
+    KeyChange, Memory, PartitionId, Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp,
+    Written,
 };
 
 use crate::history::{History, Kind, Operation};
-use crate::network::{KEYSPACE, Network, Output, SimResult, load_record, rules, settings};
+use crate::network::{KEYSPACE, Network, Output, SimResult, load_record, rules, settings, text};
 use crate::reader::Reader;
 
 const PARTITION: PartitionId = PartitionId {
@@ -43,6 +44,8 @@ struct Simulation {
     network: Network,
     history: History,
     may_lose_majority: bool,
+    /// The cluster version of an earlier release, if the logs begin with its entries.
+    old_version: Option<u16>,
     /// Old copies of the stores.
     backups: BTreeMap<RegionId, Memory>,
     reader: Reader,
@@ -53,11 +56,13 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     // The reader goes on at the end, when logs may have been trimmed.
     let pause = seed.wrapping_mul(7) % STEPS;
     for step in 0..STEPS {
+        simulation.raise(step);
         simulation.step()?;
         if simulation.network.now.is_multiple_of(4) && step < pause {
             simulation.read_feed()?;
         }
     }
+    simulation.raise(STEPS);
     simulation.wait_until_equal()?;
     simulation.check_reader(seed)
 }
@@ -77,24 +82,42 @@ impl Simulation {
         };
 
         let mut network = Network::new(rng, PARTITION, count, settings, output)?;
-        // A fifth of the seeds stay at the first cluster version. The fixed seed 304,118 must be one of them.
-        let is_old = matches!(seed % 10, 4 | 8);
-        network.may_need_repairs = may_lose_majority || is_old;
+        network.may_need_repairs = may_lose_majority;
         for region in &mut network.regions {
             region.skew = network.rng.i64(-200_000..=200_000);
-            if !is_old {
-                region.log.push_back(Command::Raise {
-                    cluster_version: CLUSTER_VERSION,
-                });
-            }
         }
+
+        // A fifth of the seeds begin with the entries of an earlier release, of each cluster version in turn.
+        let old_versions = u64::from(CLUSTER_VERSION_MIN - 1);
+        let old_version = u16::try_from(1 + seed / 10 % old_versions).map_err(text)?;
+        let old_version = matches!(seed % 10, 4 | 8).then_some(old_version);
         Ok(Self {
             network,
             history: History::default(),
             may_lose_majority,
+            old_version,
             backups: BTreeMap::new(),
             reader: Reader::new(seed),
         })
+    }
+
+    /// Proposes the cluster version that each region should have by this step. A new leader, or a region with old disks, does it again.
+    fn raise(&mut self, step: u64) {
+        for region in &mut self.network.regions {
+            // The regions rise one by one. Each has then sent none of its old entries.
+            let delay = u64::from(region.id.0) * STEPS / 20;
+            let cluster_version = match self.old_version {
+                Some(old) if step < STEPS / 10 + delay => old,
+                Some(_) if step < STEPS / 2 + delay => CLUSTER_VERSION_MIN,
+                Some(_) | None => CLUSTER_VERSION,
+            };
+
+            let raise = Command::Raise { cluster_version };
+            let is_below = region.machine.state().cluster_version < cluster_version;
+            if is_below && !region.log.contains(&raise) {
+                region.log.push_back(raise);
+            }
+        }
     }
 
     fn step(&mut self) -> SimResult {
@@ -131,6 +154,10 @@ impl Simulation {
         let index =
             usize::try_from(self.network.now / 4).unwrap_or(0) % self.network.regions.len().max(1);
         let region = self.network.regions.get(index).ok_or("no region")?;
+        if region.is_old() {
+            return Ok(false);
+        }
+
         self.reader
             .read(PARTITION, Wall(self.network.now), &region.store)
     }
@@ -361,7 +388,7 @@ impl Simulation {
         // Longer than the expiry of a deleted key is kept.
         self.network.now += 1_800_000_000;
         let mut quiet = 0;
-        // Messages are still reordered, and a page that comes too early is sent again only after six rounds.
+        // Messages are still reordered, so a stream may have to go back many times.
         for round in 0..1_000 {
             if round == 999 {
                 return Err(format!(

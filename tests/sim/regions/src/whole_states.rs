@@ -120,7 +120,7 @@ impl Simulation {
             while network.commit(id)?.is_some() {}
         }
 
-        // These were sent before the upgrade.
+        // Each run begins with empty links.
         network.messages.clear();
         let is_one_filling = count > 2 && network.rng.u8(..3) == 0;
         Ok(Self {

@@ -8,6 +8,7 @@ mod field_deadlines;
 mod history;
 mod lives;
 mod nothing_lost;
+mod old_entries;
 mod regions;
 #[cfg(test)]
 mod tests;
@@ -15,13 +16,14 @@ mod view;
 
 use fastrand::Rng;
 use sterna_core::replicate::Settings;
-use sterna_core::{CLUSTER_VERSION, Eviction, Feature};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Eviction};
 
 use crate::network::{Network, Output, SimResult, settings};
 
 pub(crate) use client::round;
 use client::{Kind, PARTITION};
 use commands::Commands;
+use old_entries::OLD_VERSIONS;
 use regions::Regions;
 use view::Words;
 
@@ -34,7 +36,7 @@ enum Plan {
     Races,
     /// A region writes only when it has all changes of the others.
     Serial,
-    /// Regions begin with earlier rules for keys, and rise one by one.
+    /// Regions begin with entries of an earlier release that they have not exchanged, and rise one by one.
     Upgrade,
     /// There is one region, whose clocks are an hour ahead for a while.
     WrongClock,
@@ -121,20 +123,13 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
             region.machine.limit_resets(0);
         }
     }
-    let lacking = match seed % 40 {
-        0..10 => Feature::KeyLife,
-        10..20 => Feature::Floors,
-        _ => Feature::CausalExpiry,
+    let cluster_version = if plan == Plan::Upgrade {
+        let chosen = Rng::with_seed(seed / 10).choice(OLD_VERSIONS);
+        chosen.ok_or("no old version")?
+    } else {
+        CLUSTER_VERSION
     };
-    let old = lacking.cluster_version() - 1;
-    let mut regions = Regions::new(
-        network,
-        if plan == Plan::Upgrade {
-            old
-        } else {
-            CLUSTER_VERSION
-        },
-    )?;
+    let mut regions = Regions::new(network, cluster_version)?;
     regions.has_guarantees = matches!(plan, Plan::Concurrent | Plan::Races | Plan::Serial);
     if let Some(eviction) = eviction {
         regions.evict_by(eviction);
@@ -154,12 +149,10 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
     for number in 0..steps {
         if plan == Plan::Upgrade {
             for id in regions.network.ids() {
-                let delay = if lacking == Feature::CausalExpiry {
-                    id.0 * steps / 10
-                } else {
-                    0
-                };
-                if number == steps / 2 + delay {
+                let delay = id.0 * steps / 10;
+                if number == steps / 4 + delay {
+                    regions.raise(id, CLUSTER_VERSION_MIN)?;
+                } else if number == 2 * steps / 3 + delay {
                     regions.raise(id, CLUSTER_VERSION)?;
                 }
             }

@@ -8,8 +8,9 @@ use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
 use sterna_core::{
-    CLUSTER_VERSION, Capacity, Command, Element, Eviction, FeedExpiry, Memory, Record, RecordKey,
-    RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp, Written,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Capacity, Command, Element, Eviction, FeedExpiry, Memory,
+    Record, RecordKey, RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp,
+    Written,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 
@@ -20,6 +21,7 @@ use super::client::{self, Kind, PARTITION};
 use super::commands::KEYS;
 use super::history::{Change, History, Seen};
 use super::lives::{Born, mark_blind};
+use super::old_entries;
 use super::view::{View, Words};
 
 const SECOND: u64 = 1_000_000;
@@ -93,8 +95,6 @@ pub(super) struct Regions {
     pub(super) single: Option<Evaluator>,
     /// Whether all commands were evaluated by the rules of this cluster version, with clocks that are about right.
     pub(super) has_guarantees: bool,
-    /// Whether the regions began with an earlier cluster version.
-    is_upgrade: bool,
     eviction: Eviction,
     /// See [`EvictionWork::whole_sets`].
     pub(super) whole_sets: bool,
@@ -116,7 +116,6 @@ impl Regions {
             histories: KEYS.map(|key| (key, History::default())).into(),
             single: Some(Evaluator::default()),
             has_guarantees: true,
-            is_upgrade: cluster_version < CLUSTER_VERSION,
             eviction: Eviction::Never,
             whole_sets: false,
             has_ordered_lists: false,
@@ -206,6 +205,16 @@ impl Regions {
         kind: Kind,
         delay: u64,
     ) -> SimResult {
+        if self.network.region(id)?.is_old() {
+            // The judges know only the present rules.
+            self.has_guarantees = false;
+            self.single = None;
+
+            self.commit_all(id)?;
+            let time = self.time(id)?;
+            return old_entries::apply(&mut self.network, id, time, &commands);
+        }
+
         // The evaluator leaves a flush that follows a write to the next round, together with the rest of its pipeline.
         let is_flush = |command: &Words| command.first().is_some_and(|name| name == "FLUSHALL");
         if kind == Kind::Pipeline
@@ -361,12 +370,7 @@ impl Regions {
         };
         if let Some((before, time)) = before.transpose()?.zip(time) {
             let after = client::stored(&self.network.region(id)?.store, time)?;
-            if self.is_upgrade && before != after {
-                // Cluster version 6 keeps the expiry of a swept key for 20 minutes. What arrives later shows again.
-                self.forget(id)?;
-            } else {
-                client::compare(&before, &after, "K1: after a sweep")?;
-            }
+            client::compare(&before, &after, "K1: after a sweep")?;
         }
         match reply {
             Reply::Merged { changed, .. }
@@ -590,6 +594,10 @@ impl Regions {
 
     /// Lets a backup read a page in a region.
     pub(super) fn read_feed(&mut self, id: RegionId) -> SimResult {
+        if self.network.region(id)?.is_old() {
+            return Ok(());
+        }
+
         let now = Wall(self.network.clock(id)?.micros);
         let mut rng = self.network.rng.fork();
         let store = &self.network.region(id)?.store;
@@ -599,7 +607,7 @@ impl Regions {
 
     /// Checks that a full backup of a region has what its clients see.
     pub(super) fn check_full_backup(&mut self, id: RegionId) -> SimResult {
-        if self.is_emptying(id)? {
+        if self.is_emptying(id)? || self.network.region(id)?.is_old() {
             return Ok(());
         }
         let (time, mut rng) = (self.time(id)?, self.network.rng.fork());
@@ -673,6 +681,12 @@ impl Regions {
 
     /// Ends all faults, and waits until all regions are equal.
     pub(super) fn calm(&mut self) -> SimResult {
+        for id in self.network.ids() {
+            if self.network.region(id)?.is_old() {
+                self.raise(id, CLUSTER_VERSION_MIN)?;
+            }
+        }
+
         self.network.trace(|| "calm".to_owned());
         self.network.is_lossy = false;
         self.network.cuts.clear();

@@ -1,10 +1,12 @@
 //! Histories in which earlier rules lost or revived data, and fixed seeds.
 
-use sterna_core::{PageQuery, RegionId};
+use sterna_core::RegionId;
+use sterna_core::node::{Query, QueryAnswer, answer};
+use sterna_core::replicate::{StreamQuery, StreamRead};
+use sterna_core::state::{ChangesQuery, PageQuery};
 
 use super::view::words;
 use super::*;
-use crate::network::records;
 
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
 
@@ -18,6 +20,7 @@ fn id(name: &str) -> RegionId {
 /// `us: A, B` is a transaction in a region; after `slow us`, it is applied 20 seconds later.
 /// `sync` lets a second pass and delivers everything, `wait` only lets milliseconds pass.
 /// `allkeys` and `volatile` make the keyspace a cache; after `choose`, the next `sweep` of that region evicts.
+/// Until `raise`, a region of an old cluster version only applies its own transactions, as entries of that version.
 fn run(cluster_version: u16, events: &str) -> SimResult<String> {
     let settings = Settings::default();
     let mut network = Network::new(Rng::with_seed(1), PARTITION, 3, settings, Output::Events)?;
@@ -57,15 +60,19 @@ fn run(cluster_version: u16, events: &str) -> SimResult<String> {
                 let region = regions.network.region(id(name))?;
                 let state = region.machine.state();
                 let origin = state.origin.unwrap();
-                let query = PageQuery {
-                    origin,
-                    after: state.coverage.applied.get(origin) - 1,
-                    bytes_max: usize::MAX,
+                let query = StreamQuery::Changes(ChangesQuery {
+                    page: PageQuery {
+                        origin,
+                        after: state.coverage.applied.get(origin) - 1,
+                        bytes_max: usize::MAX,
+                    },
+                    skipped_keys: 0,
+                    entry_bytes_max: usize::MAX,
+                });
+                let found = answer(PARTITION, 1, Query::Stream(query), &region.store);
+                let QueryAnswer::Stream(StreamRead::Changes(page, None)) = found else {
+                    panic!("{found:?}");
                 };
-                let page = state
-                    .page(PARTITION, query, &records(PARTITION, &region.store)?)
-                    .unwrap()
-                    .unwrap();
                 assert!(page.records.len() < 10, "{}", page.records.len());
             }
             ["sweep", name] => {
@@ -105,23 +112,22 @@ fn check_seeds(seeds: &[u64]) {
 /// Also before `sterna upgrade finish`.
 #[track_caller]
 fn check_at_all_versions(events: &str, expected: &str) {
-    let old = Feature::KeyLife.cluster_version() - 1;
-    assert_eq!(run(old, events).as_deref(), Ok(expected));
+    assert_eq!(run(CLUSTER_VERSION_MIN, events).as_deref(), Ok(expected));
     check(events, expected);
 }
 
-/// The simulator must object to what the rules of cluster version 7 leave.
+/// The logs begin with the entries of an earlier release.
 #[track_caller]
-fn check_since_floors(events: &str, expected: &str) {
-    let old = run(Feature::Floors.cluster_version() - 1, events);
-    assert!(old.as_ref().is_err_and(|why| why.contains('K')), "{old:?}");
-    check(events, expected);
+fn check_migration(events: &str, expected: &str) {
+    for old in OLD_VERSIONS {
+        assert_eq!(run(old, events).as_deref(), Ok(expected), "version {old}");
+    }
 }
 
 #[test]
 fn an_invalidation_ends_a_value_that_it_has_not_seen() {
-    check_since_floors("eu: SET k old; wait 5; us: DEL k", "none");
-    check_since_floors(
+    check("eu: SET k old; wait 5; us: DEL k", "none");
+    check(
         "allkeys; whole_sets; eu: SADD k old; wait 5; us: DEL k",
         "none",
     );
@@ -131,7 +137,7 @@ fn an_invalidation_ends_a_value_that_it_has_not_seen() {
 
 #[test]
 fn of_two_refills_one_stays() {
-    check_since_floors(
+    check(
         "allkeys; us: DEL k, RPUSH k a b c; eu: DEL k, RPUSH k x y z",
         "list x y z",
     );
@@ -144,17 +150,17 @@ fn a_cache_leaves_no_part_of_a_key() {
         "whole_sets; us: SADD k a b; sync; us: DEL k; eu: SADD k c",
         "us: HSET k f x g y; sync; choose us; sweep us; wait 5; eu: HSET k h z, EXPIRE k 900",
     ] {
-        check_since_floors(&format!("allkeys; {events}"), "none");
+        check(&format!("allkeys; {events}"), "none");
     }
 }
 
 #[test]
 fn a_new_key_inherits_nothing_of_an_expired_one() {
-    check_since_floors(
+    check(
         "us: HSET k user ada, EXPIRE k 10; sync; wait 8900; us: HSET k admin yes; wait 200; eu: HSET k user bob, EXPIRE k 60",
         "hash user bob, expires",
     );
-    check_since_floors(
+    check(
         "us: INCRBY k 4, EXPIRE k 10; sync; wait 8900; us: INCRBY k 16; wait 200; eu: INCR k, EXPIRE k 60",
         "string 1, expires",
     );
@@ -179,6 +185,7 @@ fn of_two_refills_at_the_same_time_one_stays() {
 }
 
 const ALL_CUT: &str = "cut us eu; cut us ap; cut eu ap";
+const ALL_RISE: &str = "raise us; raise eu; raise ap";
 
 #[test]
 fn a_late_invalidation_ends_only_the_earlier_part_of_a_sum() {
@@ -219,7 +226,7 @@ fn a_cache_keeps_or_ends_a_hidden_type_as_a_whole() {
 
 #[test]
 fn an_eviction_spares_a_new_key() {
-    check_since_floors(
+    check(
         "volatile; us: SET k old EX 900; sync; choose us; eu: SET k mine; wait 5; sweep us",
         "string mine",
     );
@@ -364,12 +371,20 @@ fn a_time_to_live_runs_after_a_clock_error() {
 }
 
 #[test]
-fn a_region_of_an_earlier_version_sweeps_no_new_key() {
-    let events =
-        "raise us; us: SADD k a, PEXPIRE k 100; wait 200; us: SADD k b; sync 50; sweep eu; sync";
-    assert_eq!(
-        run(Feature::KeyLife.cluster_version() - 1, events).as_deref(),
-        Ok("set b")
+fn the_sweep_of_an_old_deadline_spares_a_new_key() {
+    check_migration(
+        &format!(
+            "us: SADD k a, PEXPIRE k 100; {ALL_RISE}; wait 200; us: SADD k b; sync 50; sweep eu; sync"
+        ),
+        "set b",
+    );
+}
+
+#[test]
+fn an_old_deadline_ends_its_key_in_all_regions() {
+    check_migration(
+        &format!("us: SADD k a, EXPIRE k 10; {ALL_RISE}; sync 3; eu: SADD k b; sync 10"),
+        "none",
     );
 }
 
@@ -407,14 +422,6 @@ fn a_sum_keeps_its_greatest_mark() {
     );
 }
 
-/// Cluster version 8 has another result.
-#[track_caller]
-fn check_since_siblings(events: &str, expected: &str) {
-    let old = run(Feature::CausalExpiry.cluster_version() - 1, events);
-    assert_ne!(old.as_deref(), Ok(expected));
-    check(events, expected);
-}
-
 #[test]
 fn no_write_is_lost_to_a_deadline_that_was_renewed_in_time() {
     let start = format!("us: HSET k old x, EXPIRE k 10; sync; backup eu; {ALL_CUT}");
@@ -424,18 +431,17 @@ fn no_write_is_lost_to_a_deadline_that_was_renewed_in_time() {
         "us: EXPIRE k 900; wait 11000; eu: HSET k cup x; us: HSET k book x",
         "ap: HSET k book x; us: EXPIRE k 900; wait 11000; eu: HSET k cup x, EXPIRE k 900; link eu ap; sync 5; backup eu",
     ] {
-        check_since_siblings(&format!("{start}; {events}"), "hash book x cup x, expires");
+        check(&format!("{start}; {events}"), "hash book x cup x, expires");
     }
 }
 
 #[test]
 fn a_deadline_from_before_the_upgrade_can_be_renewed() {
     let events = format!(
-        "us: SADD k old, EXPIRE k 10; sync; raise us; raise eu; raise ap; {ALL_CUT}; us: EXPIRE k 900, SADD k book; wait 11000; \
+        "us: SADD k old, EXPIRE k 10; {ALL_RISE}; sync; {ALL_CUT}; us: EXPIRE k 900, SADD k book; wait 11000; \
          eu: SADD k cup, EXPIRE k 900"
     );
-    let left = run(Feature::CausalExpiry.cluster_version() - 1, &events);
-    assert_eq!(left.as_deref(), Ok("set book cup, expires"));
+    assert_eq!(run(8, &events).as_deref(), Ok("set book cup, expires"));
 }
 
 #[test]
@@ -444,8 +450,7 @@ fn a_new_key_inherits_nothing_from_a_region_of_another_version() {
         let events = format!(
             "raise {raised}; us: SADD k a, EXPIRE k 5; wait 6000; eu: SADD k b, EXPIRE k 900"
         );
-        let left = run(Feature::CausalExpiry.cluster_version() - 1, &events);
-        assert_eq!(left.as_deref(), Ok("set b, expires"));
+        assert_eq!(run(8, &events).as_deref(), Ok("set b, expires"));
     }
 }
 
@@ -481,7 +486,7 @@ fn a_new_key_does_not_show_the_deadline_of_a_deleted_one() {
 #[test]
 fn an_edit_expires_with_its_key_unless_it_has_replaced_a_new_one() {
     let start = format!("us: SET k a EX 900; sync; {ALL_CUT}; us: EXPIRE k 1; wait 2000");
-    check_since_siblings(&format!("{start}; eu: SET k b KEEPTTL"), "none");
+    check(&format!("{start}; eu: SET k b KEEPTTL"), "none");
     for creation in ["SET k new", "SET k new KEEPTTL"] {
         check(
             &format!("{start}; us: {creation}; eu: SET k b KEEPTTL"),
@@ -499,7 +504,7 @@ fn an_entry_stays_in_its_tag() {
         "us: SADD k a; sync; eu: SADD k early; us: FLUSHALL; eu: SADD k b",
         "us: SADD k a, EXPIRE k 2; sync; eu: SADD k b, PERSIST k; wait 2000; us: DEL k",
     ] {
-        check_since_siblings(&format!("allkeys; {events}"), "set b");
+        check(&format!("allkeys; {events}"), "set b");
     }
 }
 
