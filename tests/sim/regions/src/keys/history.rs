@@ -101,12 +101,17 @@ impl Seen {
         })
     }
 
-    /// Whether it may have written an element, new or again.
-    fn writes(&self, element: &Item) -> bool {
-        let is_named = matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
-            && (self.name() == "LMOVE" || self.command.contains(&element.name));
-        self.after.elements().contains(element)
-            && (self.is_copy() || is_named || !self.before.elements().contains(element))
+    /// The elements that it may have written, new or again.
+    fn written(&self) -> BTreeSet<Item> {
+        let is_named = |element: &Item| {
+            matches!(self.name(), "SADD" | "SMOVE" | "LMOVE")
+                && (self.name() == "LMOVE" || self.command.contains(&element.name))
+        };
+
+        let before = self.before.elements();
+        let mut written = self.after.elements();
+        written.retain(|it| self.is_copy() || is_named(it) || !before.contains(it));
+        written
     }
 }
 
@@ -182,12 +187,7 @@ impl History {
     pub(super) fn add(&mut self, mut change: Change) {
         change.born = self.birth_of(&change);
         for (number, seen) in change.commands.iter().enumerate() {
-            for element in seen
-                .after
-                .elements()
-                .into_iter()
-                .filter(|it| seen.writes(it))
-            {
+            for element in seen.written() {
                 let writers = self.written.entry(element).or_default();
                 writers.push((self.changes.len(), number));
             }
@@ -284,8 +284,8 @@ impl History {
         });
         // Anti-entropy brings a change part by part. To delete or trim a large key removes all parts of the changes that it has any of.
         let is_cleared = || {
-            let mut written = change.after().elements();
-            written.retain(|element| change.commands.iter().any(|seen| seen.writes(element)));
+            let ever_written = change.commands.iter().flat_map(Seen::written).collect();
+            let written = &change.after().elements() & &ever_written;
             self.commands().any(|(other, seen)| {
                 let is_deleted = seen.is_copy()
                     || seen.trims_beside(element, change)
@@ -327,7 +327,7 @@ impl History {
         let mut has_deadline = BTreeMap::new();
         for (change, seen) in self.commands() {
             let Seen { before, after, .. } = seen;
-            let is_written = after.elements().iter().any(|element| seen.writes(element))
+            let is_written = !seen.written().is_empty()
                 || before.key_type != after.key_type
                 // It changes what the stream remembers of its entries.
                 || seen.name() == "XTRIM" && before != after;
@@ -342,7 +342,7 @@ impl History {
 
     /// Whether an element was written with a time to live that nobody has changed, but the key shows none.
     fn has_expired(&self, element: &Item, view: &View) -> bool {
-        let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
+        let mut writes = self.writers(element);
         writes.all(|(write, seen)| {
             let deadline = write.after().deadline;
             let set_at = self.first_with(deadline).map(|first| first.timestamp);
@@ -375,7 +375,7 @@ impl History {
 
     /// Whether each write of an element was followed by a write whose client had it, but no longer saw it.
     fn is_gone(&self, element: &Item) -> bool {
-        let mut writes = self.commands().filter(|(_, seen)| seen.writes(element));
+        let mut writes = self.writers(element);
         writes.all(|(write, seen)| {
             self.changes.iter().any(|later| {
                 let after = later.after();

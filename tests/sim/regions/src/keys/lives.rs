@@ -181,7 +181,7 @@ impl History {
     }
 
     /// The commands that have written an element.
-    fn writers<'a>(
+    pub(super) fn writers<'a>(
         &'a self,
         element: &Item,
     ) -> impl Iterator<Item = (&'a Change, &'a Seen)> + use<'a> {
