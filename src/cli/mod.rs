@@ -102,7 +102,7 @@ fn keep_files_private(command: &Command) {
 }
 
 fn run(mut command: Command, format: LogFormat, version: &'static str) -> Result<ExitCode> {
-    logging::start(&command, format);
+    logging::start(&command, format)?;
     keep_files_private(&command);
 
     if let Command::Get(get) = &mut command {

@@ -33,7 +33,7 @@ async fn doctors_and_nodes_answer_each_other_and_no_connection_is_disturbed() {
     let mut cluster = ProcessCluster::new(&topology("doctor", &[("us", 2), ("eu", 2)]));
     for node in ["us-1", "eu-1"] {
         let mut command = cluster.serve(node);
-        command.env("STERNA_LOG", "sterna::net=debug");
+        command.env("STERNA_LOG", "sterna_net=debug");
         cluster.spawn(node, command);
     }
     let [us, eu] = ["us-2", "eu-2"].map(|node| start(&cluster, node, &[]));

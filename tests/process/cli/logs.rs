@@ -96,6 +96,17 @@ async fn logrotate_and_the_rotation_of_a_node_leave_each_others_files_alone() {
     assert_has(&audit_lines(&cluster), &keys);
 }
 
+#[test]
+fn a_faulty_filter_of_the_log_is_an_error() {
+    let mut command = crate::harness::sterna();
+    command
+        .args(["topology", "check", "none.toml"])
+        .env("STERNA_LOG", "sterna=loud");
+
+    let printed = crate::harness::expect_exit(2, &mut command);
+    assert_has(&printed, &["STERNA_LOG=sterna=loud"]);
+}
+
 /// The level and the message of each line. All must be JSON.
 fn messages(text: &str) -> Vec<String> {
     let message = |line: &str| {
