@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod cluster_version;
 pub mod current_topology;
 mod endpoints;
 mod error;
@@ -12,6 +13,7 @@ pub mod replicas;
 pub mod signals;
 pub mod table;
 pub mod terminal;
+pub mod text_file;
 pub mod topology_file;
 
 use std::pin::Pin;

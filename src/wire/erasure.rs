@@ -141,7 +141,7 @@ impl Name<'_> {
         for part in parts {
             context.update(part);
         }
-        crate::hex(context.sign().as_ref())
+        data_encoding::HEXLOWER.encode(context.sign().as_ref())
     }
 }
 

@@ -16,9 +16,11 @@ pub mod rdb;
 pub mod resp;
 mod stages;
 pub mod status;
+pub mod text;
 mod time;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 
 pub use blob::Blob;
 pub use raw_json::RawJson;
@@ -27,11 +29,7 @@ pub use time::{InvalidTime, Utc, millis, parse_timestamp};
 
 /// The hash of a token's text, as it is stored.
 pub fn hash_token(token: &str) -> String {
-    hex(digest(&SHA256, token.as_bytes()).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, token.as_bytes()).as_ref())
 }
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {

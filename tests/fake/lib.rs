@@ -7,4 +7,4 @@ mod setup;
 
 pub use cluster::{Fake, State};
 pub use command_line::{CommandLine, Output, assert_contains, capture, run, run_to_exit};
-pub use setup::{LINES, Setup};
+pub use setup::{LINES, Setup, utf16};

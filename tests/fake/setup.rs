@@ -17,6 +17,12 @@ pub const LINES: &str = r#"{"key":"cart","value":"milk","expires":"2126-12-24T10
 {"key":"cart:7","member":"salt"}
 {"key":"user:1","field":"name","value":"Bo"}"#;
 
+/// A text as Excel and PowerShell save it: in UTF-16, little-endian, with a byte order mark.
+pub fn utf16(text: &str) -> Vec<u8> {
+    let marked = format!("\u{feff}{text}");
+    marked.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
 /// A cluster and a directory.
 pub struct Setup<C> {
     pub fake: Fake,

@@ -1,6 +1,7 @@
 //! How a client authenticates itself, and which CAs it trusts.
 
-use std::fs;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
 };
+use sterna_wire::text;
 
 use super::Error;
 
@@ -47,12 +49,22 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| Error::Credentials(format!("read {}: {error}", path.display())))
+fn unreadable(path: &Path, error: &io::Error) -> Error {
+    Error::Credentials(format!("read {}: {error}", path.display()))
+}
+
+/// Reads a PEM file. The comments between its sections need not be UTF-8: some bundles of CAs have names in Latin-1 there.
+fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
+    let mut pem = Vec::new();
+    let file = File::open(path).and_then(text::stream);
+
+    let read = file.and_then(|mut file| file.read_to_end(&mut pem));
+    read.map_err(|error| unreadable(path, &error))?;
+    Ok(pem)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
     found.map_err(|error| {
         Error::Credentials(format!("no PEM certificate in {}: {error}", path.display()))
     })
@@ -67,8 +79,9 @@ impl Credentials {
         let Some(file) = token.strip_prefix('@') else {
             return Ok(Some(token.clone()));
         };
-        let text = String::from_utf8(read(Path::new(file))?)
-            .map_err(|_error| Error::Credentials(format!("{file} is not text")))?;
+
+        let text = File::open(file).and_then(text::read);
+        let text = text.map_err(|error| unreadable(Path::new(file), &error))?;
         Ok(Some(text.trim().to_owned()))
     }
 
@@ -99,10 +112,6 @@ impl Credentials {
                 roots.add_parsable_certificates(found.certs);
             }
         }
-        #[expect(
-            deprecated,
-            reason = "ring has no post-quantum key exchange; see SECURITY.md"
-        )]
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -122,7 +131,7 @@ impl Credentials {
             return Ok(config.with_no_client_auth());
         };
         let key_path = path.with_extension("key");
-        let key = PrivateKeyDer::from_pem_slice(&read(&key_path)?)
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(&key_path)?)
             .map_err(|error| Error::Credentials(format!("{}: {error}", key_path.display())))?;
         config
             .with_client_auth_cert(certificates(path)?, key)
@@ -174,5 +183,28 @@ impl ServerCertVerifier for NamedCas {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.verifier.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_read_as_powershell_saves_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let credentials = Credentials {
+            token: Some(format!("@{}", file.path().display())),
+            ..Credentials::default()
+        };
+
+        for bytes in [&b"\xff\xfea\0b\0\r\0\n\0"[..], b"\xef\xbb\xbfab\r\n"] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(credentials.token().unwrap().unwrap(), "ab");
+        }
+
+        std::fs::write(&file, b"a\xfc").unwrap();
+        let error = credentials.token().unwrap_err().to_string();
+        assert!(error.contains("line 1 is not UTF-8"), "{error}");
     }
 }
