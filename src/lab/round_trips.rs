@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 use sterna_placement::{Location, Region, Topology, units, usual_location};
 use toml::{Table, Value};
@@ -26,6 +26,9 @@ pub(super) struct RoundTripArgs {
     /// the last one for a pair counts
     #[arg(long, value_name = "A,B=MS|FILE")]
     rtt: Vec<String>,
+    /// The column with the round trips in milliseconds, in a CSV file with a header
+    #[arg(long, requires = "rtt", value_name = "NAME")]
+    rtt_column: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -142,19 +145,21 @@ impl RoundTripArgs {
         let mut all = Vec::new();
         for text in &self.rtt {
             let refuse = |problem: &str| CommandError::usage(format!("--rtt {text}: {problem}"));
-            let mut found =
-                if Path::new(text).exists() {
-                    let file = round_trip_file::parse(&read_topology(Path::new(text))?, regions);
-                    let file = file.map_err(|problem| refuse(&problem))?;
-                    if let Some(note) = file.note {
-                        tracing::info!("--rtt {text}: {note}");
-                    }
-                    file.round_trips
-                } else {
-                    vec![RoundTrip::parse(text).ok_or_else(|| {
+            let mut found = if Path::new(text).exists() {
+                let content = read_text(Path::new(text))?;
+                let file = round_trip_file::parse(&content, regions, self.rtt_column.as_deref());
+                let file = file.map_err(|problem| refuse(&problem))?;
+                if let Some(note) = file.note {
+                    tracing::info!("--rtt {text}: {note}");
+                }
+                file.round_trips
+            } else {
+                vec![
+                    RoundTrip::parse(text).ok_or_else(|| {
                         refuse("this is no file, and no round trip such as a,b=80")
-                    })?]
-                };
+                    })?,
+                ]
+            };
             let names = found.iter().flat_map(|it| [it.a.clone(), it.b.clone()]);
             let unknown = BTreeSet::from_iter(names.filter(|it| !regions.contains(&it.as_str())));
             found.retain(|it| it.a != it.b && !unknown.contains(&it.a) && !unknown.contains(&it.b));
@@ -209,6 +214,7 @@ mod tests {
     fn args(rtt: &[&str]) -> RoundTripArgs {
         RoundTripArgs {
             rtt: rtt.iter().map(|it| (*it).to_owned()).collect(),
+            rtt_column: None,
         }
     }
 
@@ -225,6 +231,16 @@ mod tests {
                 (91.0, Source::Distance)
             ]
         );
+    }
+
+    #[test]
+    fn a_file_from_excel_is_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "from\tto\trtt\r\ntokyo\tmars\t70,5\r\n";
+        std::fs::write(&file, sterna_test_fake::utf16(text)).unwrap();
+
+        let found = args(&[file.path().to_str().unwrap()]).between(&["tokyo", "mars"]);
+        assert_eq!(found.unwrap().pop(), RoundTrip::parse("tokyo,mars=70.5"));
     }
 
     #[test]
