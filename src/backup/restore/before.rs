@@ -8,7 +8,7 @@ use sterna_wire::Utc;
 use sterna_wire::feed::DeletionScope;
 
 use super::RestoreArgs;
-use super::point::{self, RestorePoint, RestoreTime};
+use super::point::{self, RestorePoint};
 use crate::catalog::{Manifest, time_of};
 use crate::deletions::{Deletion, Sighting};
 use crate::last_writes::{Comparisons, Verdict};
@@ -18,7 +18,7 @@ use crate::selection::Selection;
 /// Parses the value of `--before`. The error is advice for the user.
 pub(super) fn parse(text: &str) -> Result<Wall, String> {
     match point::parse(text)? {
-        RestorePoint::Time(time) => time.in_segments().map_err(|error| error.to_string()),
+        RestorePoint::Time(time) => Ok(time),
         RestorePoint::Backup(_) => {
             Err("give the time of a flush or a deleted table: see `sterna backup list`".to_owned())
         }
@@ -36,7 +36,7 @@ impl RestoreArgs {
         writeln!(notes, "note: going back to just before this: {deletion}")?;
 
         let mut args = Self {
-            at: Some(RestorePoint::Time(RestoreTime::Exact(sighting.before))),
+            at: Some(RestorePoint::Time(sighting.before)),
             keyspace: Some(keyspace.clone()),
             is_keyspace_implied: self.keyspace.is_none(),
             ..self.clone()

@@ -10,7 +10,7 @@ use sterna_placement::KeyspaceOptions;
 use sterna_wire::Utc;
 
 use super::RestoreArgs;
-use super::point::{RestorePoint, RestoreTime};
+use super::point::RestorePoint;
 use crate::catalog::{Catalog, Manifest, ends, recorded_losses, time_in_name, unreadable_newest};
 use crate::clusters;
 use crate::reader::Reader;
@@ -91,7 +91,7 @@ impl RestoreArgs {
         let is_nearer = |name: &&String| {
             // Segments cover the time from their base on.
             let began = name.rsplit('+').next().and_then(time_in_name);
-            **name > chosen.name && began.is_some_and(|began| time.is_after(began))
+            **name > chosen.name && began.is_some_and(|began| time > began)
         };
 
         match catalog.archived.iter().rfind(is_nearer) {
@@ -158,7 +158,7 @@ impl RestoreArgs {
                 // A damaged date in a manifest must not silently lead to an older backup.
                 let end = end.parse().ok().map(|Utc(end)| end);
                 let end = end.or_else(|| time_in_name(&backup.name));
-                end.is_some_and(|end| time.includes(end))
+                end.is_some_and(|end| end <= *time)
             }
         });
 
@@ -197,7 +197,7 @@ impl RestoreArgs {
 
     /// What to look for in the segments of followers.
     fn query(&self, keys: &Selection, notes: &mut dyn Write) -> Result<Query<'_>> {
-        let time = self.time().map(RestoreTime::in_segments).transpose()?;
+        let time = self.time();
         let now = clock::wall();
         if time > Some(Wall(now.0 + PRECISION_MICROS)) {
             return Err(CommandError::Negative(format!(
@@ -219,7 +219,7 @@ impl RestoreArgs {
         self.at.as_ref()?.name()
     }
 
-    fn time(&self) -> Option<&RestoreTime> {
+    fn time(&self) -> Option<Wall> {
         self.at.as_ref()?.time()
     }
 
