@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use data_encoding::HEXLOWER;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use sterna_command::{Result, clock};
 use sterna_core::Wall;
-use sterna_placement::{KeyspaceOptions, keyspace_options};
+use sterna_placement::KeyspaceOptions;
 use sterna_transfer::feed::START;
 use sterna_wire::Utc;
 use sterna_wire::change_record::{ChangeRecord, ChangeRecordError, ChangeRecordJson};
@@ -182,12 +183,6 @@ impl Manifest {
         manifest
     }
 
-    /// Whether it is a full backup that names all lost keyspaces. Those of earlier releases do not.
-    pub(super) fn records_losses(&self) -> bool {
-        let Description { epoch, lost, .. } = &self.description;
-        self.previous.is_none() && (epoch.is_some() || !lost.is_empty())
-    }
-
     /// Whether the cluster had a keyspace that this backup lacks.
     pub(super) fn lacks(&self, keyspace: &String) -> bool {
         self.missing.contains(keyspace) || self.left_out.contains(keyspace)
@@ -221,8 +216,8 @@ impl Manifest {
         )
     }
 
-    /// The text of the topology when the backup, or its base, was made. `None` if the caller was no administrator.
-    pub(super) fn topology(&self, reader: Reader<'_>) -> Result<Option<String>> {
+    /// Like [`Self::topology`], but as it was saved.
+    pub(super) fn saved_topology(&self, reader: Reader<'_>) -> Result<Option<String>> {
         let folder = self
             .series
             .as_ref()
@@ -239,20 +234,6 @@ impl Manifest {
         reader.check_secret(self)?;
         let text = reader.decrypting(&name, file).and_then(io::read_to_string);
         text.map(Some).map_err(reader.store.error("read", &name))
-    }
-
-    /// The options of a keyspace. Earlier releases have saved them only in the topology.
-    pub(super) fn options(
-        &self,
-        reader: Reader<'_>,
-        keyspace: &str,
-    ) -> Result<Option<KeyspaceOptions>> {
-        let entry = self.keyspaces.get(keyspace);
-        if let Some(options) = entry.and_then(|it| it.options.clone()) {
-            return Ok(Some(options));
-        }
-        let topology = self.topology(reader)?;
-        Ok(topology.and_then(|text| keyspace_options(&text).remove(keyspace)))
     }
 
     /// Reads the manifest of a backup. Of an encrypted one whose secret is missing, it returns the [redacted](Self::redacted) one.
@@ -501,11 +482,7 @@ pub(super) fn sum(mut file: impl Read) -> io::Result<String> {
 }
 
 pub(super) fn hex(sum: Context) -> String {
-    let hash = sum.finish();
-    hash.as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    HEXLOWER.encode(sum.finish().as_ref())
 }
 
 /// The content of [`SUMS`], given the sums by file.

@@ -13,11 +13,9 @@ use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::table::scaled;
 use sterna_command::{CommandError, Exit, Result};
-use sterna_core::{Consistency, Feature};
+use sterna_core::Consistency;
 use sterna_placement::{MergePolicy, units};
-use sterna_transfer::feed::{
-    Feed, NOW, START, can_complete_transactions, cut_off, has_distributed_transactions,
-};
+use sterna_transfer::feed::{Feed, NOW, START, cut_off, has_distributed_transactions};
 use sterna_wire::json::Status;
 use tokio::time::Instant;
 
@@ -39,6 +37,9 @@ use super::{ago, hold};
 
 /// After this time, a backup is a full one again, so that old ones can be deleted.
 pub(super) const FULL_EVERY: Duration = Duration::from_hours(24 * 7);
+/// Why an incremental backup has become a full one, and how to avoid that.
+const LOST_POSITION_NOTE: &str = "the cluster has forgotten changes since the last backup, so this is a full one. That is normal after a purge, \
+    and if a keyspace has grown or was created again. Otherwise, set `changes_kept_ms` to more than the time between two backups";
 /// How long a backup waits for the erasures at its start. It asks again at its end.
 const FIRST_ERASURES_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -188,7 +189,7 @@ impl CreateArgs {
         if topology.is_some() {
             description.fetch_access(client).await?;
         }
-        let first_ids = FirstIds::fetch(client, topology.as_deref()).await?;
+        let first_ids = FirstIds::fetch(client).await?;
 
         let dir = store.root();
         if store.has_renames() && !dir.exists() {
@@ -279,7 +280,7 @@ impl CreateArgs {
                 Err(CommandError::Client(error))
                     if previous.is_some() && error.is_code("position_lost") =>
                 {
-                    writeln!(notes, "note: {}", lost_position_note(&status))?;
+                    writeln!(notes, "note: {LOST_POSITION_NOTE}")?;
                     previous = None;
                 }
                 Err(CommandError::Client(error))
@@ -468,9 +469,9 @@ impl CreateArgs {
             copies.push(KeyspaceCopy {
                 name: name.clone(),
                 feed: feed
-                    .with_expiry_of_keys(status)
-                    .with_numbers(status)
-                    .with_bulk_deletions(status),
+                    .with_expiry_of_keys()
+                    .with_numbers()
+                    .with_bulk_deletions(),
                 entry: Keyspace {
                     after,
                     ..Keyspace::new(keyspace, description)
@@ -485,20 +486,16 @@ impl CreateArgs {
         for (copy, keyspace) in copies.iter_mut().zip(&status.keyspaces) {
             self.catch_up(source, copy, notes).await?;
             if has_distributed_transactions(keyspace) {
-                self.complete_transactions(copy, status, notes)?;
+                self.complete_transactions(copy, notes)?;
             }
         }
         self.note_restored_tables(status, notes)?;
         writer.read(&mut copies).await?;
 
-        // Below that cluster version, the operator may still go back to a release that reads only format 1.
-        let has_key_expiry = status.level >= Some(Feature::FeedKeyExpiry.cluster_version());
-        let usual_format = if !writer.recipients.is_empty() {
-            FORMAT_ENCRYPTED
-        } else if has_key_expiry {
+        let usual_format = if writer.recipients.is_empty() {
             FORMAT
         } else {
-            1
+            FORMAT_ENCRYPTED
         };
         let format = copies
             .iter()
@@ -589,8 +586,7 @@ impl CreateArgs {
             .keyspaces
             .iter()
             .any(|it| policy_of(it) == Some(MergePolicy::Tables));
-        let has_fills = status.level >= Some(Feature::TableFills.cluster_version());
-        if !has_tables || !has_fills || self.consistency >= Consistency::Regional {
+        if !has_tables || self.consistency >= Consistency::Regional {
             return Ok(());
         }
 
@@ -604,20 +600,17 @@ impl CreateArgs {
     fn complete_transactions(
         &self,
         copy: &mut KeyspaceCopy,
-        status: &Status,
         notes: &mut dyn Write,
     ) -> io::Result<()> {
-        let remedy = if !can_complete_transactions(status) {
-            "upgrade all nodes, and type `sterna upgrade finish`"
-        } else if self.consistency < Consistency::Regional {
-            "use --consistency regional or all_regions"
-        } else {
+        if self.consistency >= Consistency::Regional {
             copy.feed.complete_transactions();
             return Ok(());
-        };
+        }
+
         writeln!(
             notes,
-            "note: transactions of keyspace {} that run now may be saved in part. To save them whole, {remedy}",
+            "note: transactions of keyspace {} that run now may be saved in part. To save them whole, use --consistency regional or \
+             all_regions",
             copy.name
         )
     }
@@ -629,18 +622,6 @@ pub(super) fn print_not_saved(backup: &Manifest, out: &mut dyn Write) -> io::Res
         writeln!(out, "  not saved: keyspace {keyspace}")?;
     }
     print_left_out(backup, out)
-}
-
-/// Why an incremental backup has become a full one, and how to avoid that.
-fn lost_position_note(status: &Status) -> String {
-    let note = "the cluster has forgotten changes since the last backup, so this is a full one. That is normal after a purge, \
-                and if a keyspace has grown or was created again. Otherwise, set `changes_kept_ms` to more than the time between two backups";
-    if status.level >= Some(Feature::FeedCursors.cluster_version()) {
-        return note.to_owned();
-    }
-    format!(
-        "{note}. If it is that long already, a change may have had more than 12 MiB: increments take those after `sterna upgrade finish`"
-    )
 }
 
 /// Names the regions for which a backup has waited in vain. The error is that of whichever node was asked last.

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_client::{Client, Error};
+use sterna_command::cluster_version;
 use sterna_placement::{AccessToken, KeyspaceOptions};
 use sterna_wire::json::{Status, Tokens};
-use sterna_wire::status::FullStatus;
 
 /// Stands for the id of a cluster that has none yet.
 pub(super) const NO_ID: &str = "none";
 pub(super) const REVOCATIONS_PATH: &str = "/v1/revocations";
 
-/// Backups and nodes of earlier releases leave all of it empty.
+/// Backups of early releases leave all of it empty.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Description {
@@ -60,11 +60,11 @@ struct Revocation {
 impl Description {
     /// Asks a node for its status, and describes its cluster without the tokens and revocations.
     pub(super) async fn fetch(client: &Client) -> Result<(Status, Self), Error> {
-        let status: FullStatus = client.get_json("/v1/status").await?.body;
+        let status = cluster_version::full_status(client).await?;
         let description = Self {
             cluster_id: status.identified.cluster_id,
             founders: status.founders,
-            epoch: status.epoch,
+            epoch: Some(status.epoch),
             keyspace_options: status.keyspace_options,
             hides_keyspaces: status.hides_keyspaces,
             tokens: None,
@@ -77,7 +77,7 @@ impl Description {
     /// Adds the tokens and the revocations, which only an administrator may read.
     pub(super) async fn fetch_access(&mut self, client: &Client) -> Result<(), Error> {
         self.tokens = Some(tokens(client).await?);
-        self.revocations = revocations(client).await?;
+        self.revocations = Some(revocations(client).await?);
         Ok(())
     }
 
@@ -91,7 +91,7 @@ impl Description {
         }
     }
 
-    /// The cluster's id, or [`NO_ID`]. `None` if an earlier release has not told.
+    /// The cluster's id, or [`NO_ID`]. `None` in a backup of a release that had no ids.
     pub(super) fn owner(&self) -> Option<&str> {
         self.cluster_id.as_deref().or(self.epoch.map(|_| NO_ID))
     }
@@ -118,16 +118,11 @@ pub(super) async fn tokens(client: &Client) -> Result<BTreeMap<String, AccessTok
     Ok(tokens)
 }
 
-/// `None` if the node runs an earlier release.
-async fn revocations(client: &Client) -> Result<Option<BTreeMap<String, String>>, Error> {
-    let Revocations { revocations } = match client.get_json(REVOCATIONS_PATH).await {
-        Ok(reply) => reply.body,
-        Err(error) if error.is_code("no_route") => return Ok(None),
-        Err(error) => return Err(error),
-    };
+async fn revocations(client: &Client) -> Result<BTreeMap<String, String>, Error> {
+    let Revocations { revocations } = client.get_json(REVOCATIONS_PATH).await?.body;
 
     let holders = revocations.into_iter().map(|(id, it)| (id, it.holder));
-    Ok(Some(holders.collect()))
+    Ok(holders.collect())
 }
 
 /// The regions to which a keyspace is restricted. `None` if it is in all.

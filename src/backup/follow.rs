@@ -519,12 +519,12 @@ mod tests {
         for (id, epoch) in [(None, 5), (Some("other"), 5), (Some("own"), 0)] {
             let (setup, follower) = start().await;
             setup.fake.state().cluster_id = Some("own");
-            setup.fake.state().epoch = Some(5);
+            setup.fake.state().epoch = 5;
             setup.fake.put("eu", "carts", b"a", Some(b"1"));
             let run = follower.first_run().await.unwrap();
 
             setup.fake.state().cluster_id = id;
-            setup.fake.state().epoch = Some(epoch);
+            setup.fake.state().epoch = epoch;
             setup.fake.state().keyspaces.clear();
             // Each round has a request for the status, and one for each feed.
             let requests = || setup.fake.state().headers.len();
@@ -766,7 +766,7 @@ mod tests {
         assert!(is_complete);
 
         let wanted = setup.fake.lines("default");
-        setup.fake.state().erasures = None;
+        setup.fake.state().erasures.clear();
         let output = restore(&setup, &format!("-k default --at {before}")).await;
         assert_contains(&output, "default: 0 lines\n  1 lines left out");
         assert_contains(

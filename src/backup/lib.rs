@@ -14,6 +14,7 @@ mod hold;
 mod last_writes;
 mod loss;
 mod marks;
+mod migrate;
 mod not_begun;
 mod reader;
 mod recorder;

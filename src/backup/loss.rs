@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::ProgressBar;
 use sterna_client::Client;
-use sterna_command::{Result, clock};
+use sterna_command::{Result, clock, cluster_version};
 use sterna_core::VersionVector;
 use sterna_placement::Topology;
 use sterna_wire::change_record::{Change, TableChange};
 use sterna_wire::feed::decode_position;
-use sterna_wire::status::FullStatus;
 
 use super::catalog::{
     Keyspace, Manifest, ancestors, chain, check_records, recorded_losses, records,
@@ -32,13 +31,8 @@ pub(super) struct Loss {
 pub(super) struct FirstIds(BTreeMap<String, u32>);
 
 impl FirstIds {
-    /// Prefers the topology, which only an administrator has, because the status of earlier releases lacks the ids.
-    pub(super) async fn fetch(client: &Client, topology: Option<&str>) -> Result<Self> {
-        if let Some(text) = topology {
-            return Ok(Self::of_topology(text));
-        }
-
-        let status: FullStatus = client.get_json("/v1/status").await?.body;
+    pub(super) async fn fetch(client: &Client) -> Result<Self> {
+        let status = cluster_version::full_status(client).await?;
         Ok(Self(status.first_ids))
     }
 

@@ -17,9 +17,7 @@ use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result, clock};
 use sterna_core::{Consistency, Wall};
 use sterna_placement::MergePolicy;
-use sterna_transfer::feed::{
-    Feed, START, can_complete_transactions, find_keyspace, has_distributed_transactions, nodes,
-};
+use sterna_transfer::feed::{Feed, START, find_keyspace, has_distributed_transactions, nodes};
 use sterna_wire::json::Status;
 use sterna_wire::{header, millis};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -31,7 +29,7 @@ use super::description::Description;
 use super::encryption::{Recipients, position_without_keys};
 use super::erasures::Watermarks;
 use super::last_writes::{
-    self, Answer, CONCURRENT_QUESTIONS, Comparison, Question, Records, SavedState, SavedWrites,
+    Answer, CONCURRENT_QUESTIONS, Comparison, Question, Records, SavedState, SavedWrites,
 };
 use super::not_begun::has_not_begun;
 use super::segment::{FOLDER_SUFFIX, Header, PRECISION_MICROS, Track, compress};
@@ -343,10 +341,7 @@ impl Recorder {
             return None;
         }
 
-        // A node of an earlier release does not say when tokens change.
-        if description.epoch.is_none() {
-            description.cluster_id = known.cluster_id;
-        } else if description.epoch == known.epoch {
+        if description.epoch == known.epoch {
             description.tokens = known.tokens;
             description.revocations = known.revocations;
         } else if self.may_read_tokens {
@@ -577,15 +572,14 @@ impl Recorder {
         }
         let feed = Feed::new(&client, &status, name, position, Duration::ZERO)?;
         let mut feed = feed
-            .with_expiry_of_keys(&status)
-            .with_numbers(&status)
-            .with_bulk_deletions(&status)
+            .with_expiry_of_keys()
+            .with_numbers()
+            .with_bulk_deletions()
             .with_rewind();
         feed.catch_up(Consistency::Regional);
 
         // Completing transactions takes three more queries of each partition. An idle keyspace is spared these.
-        let must_complete =
-            has_distributed_transactions(keyspace) && can_complete_transactions(&status);
+        let must_complete = has_distributed_transactions(keyspace);
         let was_settled = self.settled.borrow_mut().remove(&id);
         if must_complete && !was_settled {
             feed.complete_transactions();
@@ -633,10 +627,9 @@ impl Recorder {
                 &page.bulk_deletions,
                 arrival,
             );
-            if last_writes::are_logged(&status) {
-                let sightings = &mut track.entry.bulk_deletions;
-                self.begin_comparisons(sightings, &header.base, keyspace.partition_count);
-            }
+
+            let sightings = &mut track.entry.bulk_deletions;
+            self.begin_comparisons(sightings, &header.base, keyspace.partition_count);
 
             if self.settings.recipients.is_empty() {
                 track.entry.position.clone_from(&feed.position);

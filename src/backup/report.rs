@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports that all writes before `complete` are saved.
 ///
-/// The backup is good even if this fails: an earlier release lacks the route, and the region may have no majority.
+/// The backup is good even if this fails: the region may have no majority.
 pub(super) async fn report(client: &Client, complete: Wall) {
     // A follower has not yet read some keyspace to its end.
     if complete == Wall(0) {

@@ -1,7 +1,7 @@
 //! `sterna cert`: creates the certificates with which nodes and administrators authenticate.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
+use sterna_command::text_file::read_text;
 use sterna_command::topology_file::load_topology;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_net::{
@@ -190,7 +191,7 @@ impl NodeCertOptions {
     /// The hosts in the arguments, and those that the directory of the certificates remembers.
     pub(super) fn client_hosts(&self, dir: &Path) -> Result<Vec<String>> {
         let file = dir.join(CLIENT_HOSTS);
-        let text = match fs::read_to_string(&file) {
+        let text = match File::open(&file).and_then(sterna_wire::text::read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.map_err(CommandError::file("read", &file))?,
         };
@@ -253,8 +254,7 @@ pub(super) fn init(now: SystemTime, dir: &Path, cluster: &str, out: &mut dyn Wri
 /// Makes a new CA for the cluster and keeps the certificate of the old one. Without `cluster`, removes the old one.
 fn rotate(now: SystemTime, dir: &Path, cluster: Option<&str>, out: &mut dyn Write) -> Result<()> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-    let text =
-        fs::read_to_string(&certificate).map_err(CommandError::file("read", &certificate))?;
+    let text = read_text(&certificate)?;
     // The newest CA comes first in the file.
     let newest = text.split_inclusive("-----END CERTIFICATE-----").next();
     let text = match cluster {
@@ -334,7 +334,7 @@ pub(super) fn read_ca(dir: &Path) -> Result<Pem> {
                 dir.display()
             )));
         }
-        fs::read_to_string(&path).map_err(CommandError::file("read", &path))
+        read_text(&path)
     };
     Ok(Pem {
         certificate: read("ca.pem")?,

@@ -45,7 +45,7 @@ impl From<Exit> for ExitCode {
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// A request to a node has failed.
-    #[error(transparent)]
+    #[error("{0}{advice}", advice = route_advice(.0))]
     Client(#[from] sterna_client::Error),
     /// A negative result: something does not exist, or a condition does not hold.
     #[error("{0}")]
@@ -96,6 +96,15 @@ pub enum CommandError {
         /// Why.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+}
+
+/// A command that is one request does not ask for the cluster version first.
+fn route_advice(error: &sterna_client::Error) -> &'static str {
+    if error.is_code("no_route") {
+        "\nif the node runs an earlier release than this program, upgrade it, or ask another with --endpoint"
+    } else {
+        ""
+    }
 }
 
 fn listen_advice(error: &io::Error) -> &'static str {

@@ -31,7 +31,7 @@ impl ListingArgs {
 
 /// The level of a keyspace, but never `eventual`: whoever gets exit code 0 takes the listing for complete.
 async fn default_level(client: &Client, keyspace: &str) -> Result<Consistency, Error> {
-    let status = client.status().await?;
+    let status = crate::cluster_version::status(client).await?;
 
     // If there is no such keyspace, the first page says so.
     let entry = status.keyspaces.iter().find(|it| it.name == keyspace);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use sterna_client::{Client, Credentials, Error};
 use sterna_core::Consistency;
 use sterna_placement::units;
@@ -109,13 +110,6 @@ impl KeyspaceArgs {
     }
 }
 
-/// Warns about an obsolete option.
-pub fn warn_if_obsolete(option: &str, is_given: bool) {
-    if is_given {
-        tracing::warn!("{option} no longer has an effect: leave it out");
-    }
-}
-
 /// Parses a key, member or field name: text, or hex digits.
 pub fn parse_name(text: &str, is_hex: bool) -> Result<Bytes> {
     if is_hex {
@@ -126,20 +120,12 @@ pub fn parse_name(text: &str, is_hex: bool) -> Result<Bytes> {
 }
 
 fn from_hex(text: &str) -> Result<Vec<u8>> {
-    let help = || {
-        CommandError::usage(format!(
+    match HEXLOWER_PERMISSIVE.decode(text.as_bytes()) {
+        Ok(bytes) if !bytes.is_empty() => Ok(bytes),
+        Ok(_) | Err(_) => Err(CommandError::usage(format!(
             "`{text}` is not hex: write pairs of hex digits, such as 00ff"
-        ))
-    };
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
-        .collect();
-    let (pairs, rest) = digits.as_deref().ok_or_else(help)?.as_chunks::<2>();
-    if pairs.is_empty() || !rest.is_empty() {
-        return Err(help());
+        ))),
     }
-    Ok(pairs.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
 /// Parses a duration above zero, such as `250us`, `1500ms`, `0.5s`, `5m`, `1h` or `30d`.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 use sterna_placement::{Region, Topology};
 
@@ -148,7 +148,7 @@ impl Experiment {
         let path = Path::new(name);
         let text = match built_in {
             Some((_, text)) => (*text).to_owned(),
-            None if path.exists() => read_topology(path)?,
+            None if path.exists() => read_text(path)?,
             None => {
                 let known: Vec<&str> = BUILT_IN.iter().map(|(known, _)| *known).collect();
                 return Err(CommandError::usage(format!(
@@ -179,7 +179,7 @@ impl Experiment {
         let built_in = TOPOLOGIES.iter().find(|(name, _)| *name == self.topology);
         let text = match built_in {
             Some((_, text)) => (*text).to_owned(),
-            None => read_topology(Path::new(&self.topology))?,
+            None => read_text(Path::new(&self.topology))?,
         };
         with_limits(&text, &self.limits)
     }

@@ -15,7 +15,7 @@ use sterna_command::listing::{Listing, ListingArgs};
 use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{KeyspaceName, NodeArgs, duration};
 use sterna_command::table::scaled;
-use sterna_command::{CommandError, Exit, Result, RunningCommand};
+use sterna_command::{CommandError, Exit, Result, RunningCommand, cluster_version};
 use sterna_wire::json::{Item, Status};
 use sterna_wire::{Blob, RawJson};
 use tokio::time::Instant;
@@ -199,7 +199,7 @@ impl ExportArgs {
         let mut progress = self.progress(Format::of(format, &self.file)?, &path)?;
         let client = self.node.regional_client()?;
         // Unlike the pages, this request is not retried: the export fails at once if no node responds.
-        let status = client.status().await?;
+        let status = cluster_version::status(&client).await?;
         let begin = progress.cursor.as_deref().unwrap_or(START);
         let keyspace = self.keyspace();
         let listing = self.listing.listing_of(&client, keyspace).await?;
@@ -212,7 +212,7 @@ impl ExportArgs {
         }
         let mut feed = if self.all {
             let feed = Feed::new(&listing.client, &status, keyspace, begin, self.patience)?;
-            Some(feed.within_region().with_numbers(&status))
+            Some(feed.within_region().with_numbers())
         } else {
             None
         };

@@ -12,7 +12,7 @@ use sterna_client::{Client, Error, Outcome};
 use sterna_command::backoff::Backoff;
 use sterna_command::merge_policy::policy_of;
 use sterna_command::{CommandError, Result};
-use sterna_core::{Consistency, Feature};
+use sterna_core::Consistency;
 use sterna_placement::MergePolicy;
 use sterna_wire::RawJson;
 use sterna_wire::feed::BulkDeletion;
@@ -31,8 +31,6 @@ const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_s
 const PAGE_RECORDS_PER_PARTITION: usize = 6;
 /// A longer position is sent in the body. Many proxies take only 8 KiB for the head of a request.
 const URL_POSITION_BYTES_MAX: usize = 4 << 10;
-/// The head of a request has at most so many bytes at nodes that take a position only in the URL.
-const OLD_HEAD_BYTES_MAX: usize = 40 << 10;
 /// How long a current feed rests for each of its partitions; see [`Feed::is_resting`].
 const REST_PER_PARTITION: Duration = Duration::from_millis(1);
 /// The same for each keyspace of its reader. It is several times what a request takes.
@@ -55,7 +53,7 @@ pub struct Page {
     /// The flushes and deleted tables; see [`Feed::with_bulk_deletions`].
     #[serde(default)]
     pub bulk_deletions: Vec<BulkDeletion>,
-    /// A session token that includes the page. Earlier releases give none.
+    /// A session token that includes the page.
     #[serde(skip)]
     pub session: Option<String>,
 }
@@ -144,7 +142,6 @@ impl Feed {
         position: &str,
         patience: Duration,
     ) -> Result<Self> {
-        check_feed_version(status)?;
         let client = client.clone().or_timeout(request_timeout(patience));
         let entry = find_keyspace(status, keyspace)?;
         // Each page of a strong keyspace may take round trips between regions.
@@ -182,26 +179,20 @@ impl Feed {
     }
 
     /// Asks for a single record, instead of the whole key, when the time to live of a large Redis key changes.
-    pub fn with_expiry_of_keys(mut self, status: &Status) -> Self {
-        if status.level >= Some(Feature::FeedKeyExpiry.cluster_version()) {
-            self.options += "expiry=key&";
-        }
+    pub fn with_expiry_of_keys(mut self) -> Self {
+        self.options += "expiry=key&";
         self
     }
 
     /// Asks for the sequence numbers of stream entries. Without them, consumer groups report a wrong lag on the copy of a trimmed stream.
-    pub fn with_numbers(mut self, status: &Status) -> Self {
-        if status.level >= Some(Feature::ConsumerGroups.cluster_version()) {
-            self.options += "entries=numbered&";
-        }
+    pub fn with_numbers(mut self) -> Self {
+        self.options += "entries=numbered&";
         self
     }
 
-    /// Asks for flushes and deleted tables, if the cluster logs them.
-    pub fn with_bulk_deletions(mut self, status: &Status) -> Self {
-        if status.level >= Some(Feature::DeletionLogs.cluster_version()) {
-            self.options += "bulk_deletions=true&";
-        }
+    /// Asks for flushes and deleted tables.
+    pub fn with_bulk_deletions(mut self) -> Self {
+        self.options += "bulk_deletions=true&";
         self
     }
 
@@ -230,7 +221,7 @@ impl Feed {
         }
     }
 
-    /// From now on, a page is current only with whole transactions. See [`can_complete_transactions`].
+    /// From now on, a page is current only with whole transactions.
     pub fn complete_transactions(&mut self) {
         self.current_at = None;
         self.parameters += "&transactions=whole";
@@ -264,11 +255,6 @@ impl Feed {
             let sent_at = Instant::now();
             let error = match self.fetch().await {
                 Ok(page) => break (page, sent_at.elapsed()),
-                // Earlier releases do not know the parameter.
-                Err(failure) if self.may_rewind && failure.error.is_code("bad_query") => {
-                    self.may_rewind = false;
-                    continue;
-                }
                 Err(failure) => {
                     self.is_replaced = is_of_replaced_keyspace(&failure);
                     failure.error
@@ -329,29 +315,15 @@ impl Feed {
         })
     }
 
-    /// Sends the position in the URL if it is short, or if the node runs an earlier release. Otherwise sends it in the body.
+    /// Sends the position in the URL if it is short, and otherwise in the body.
     async fn request(&self, query: &str) -> Result<JsonReply<Page>, Failure> {
         let (_, client) = &self.node;
         if self.position.len() > URL_POSITION_BYTES_MAX {
             let path = format!("{}/read?{query}", self.path);
             let body = json!({ "after": self.position });
-            match client.fetch_json(&path, Some(&body), Page::parse).await {
-                Err(failure) if failure.error.is_code("no_route") => {}
-                reply => return reply,
-            }
+            return client.fetch_json(&path, Some(&body), Page::parse).await;
         }
 
-        if self.position.len() > OLD_HEAD_BYTES_MAX {
-            // This code makes the reader try other nodes, which may be upgraded already.
-            return Err(Failure::from(Error::Server {
-                status: 503,
-                code: "unavailable".to_owned(),
-                message: format!(
-                    "the node runs an earlier release, which cannot continue the feed of {} partitions: upgrade it",
-                    self.partitions
-                ),
-            }));
-        }
         let after = segment(self.position.as_bytes());
         let path = format!("{}?after={after}&{query}", self.path);
         client.fetch_json(&path, None, Page::parse).await
@@ -363,38 +335,14 @@ pub fn has_distributed_transactions(keyspace: &KeyspaceEntry) -> bool {
     policy_of(keyspace) == Some(MergePolicy::Tables) && keyspace.partition_count > 1
 }
 
-/// Whether the cluster version allows [`Feed::complete_transactions`].
-pub fn can_complete_transactions(status: &Status) -> bool {
-    status.level >= Some(Feature::RedoLog.cluster_version())
-}
-
 /// Whether an error says that another keyspace has taken the name of the one that was read.
-pub fn is_of_replaced_keyspace(Failure { error, reason }: &Failure) -> bool {
-    match reason {
-        Some(reason) => reason == "keyspace_replaced",
-        // Earlier releases say so only in words.
-        None => error.is_code("position_lost") && error.to_string().contains("dropped keyspace"),
-    }
+pub fn is_of_replaced_keyspace(failure: &Failure) -> bool {
+    failure.reason.as_deref() == Some("keyspace_replaced")
 }
 
 /// The timeout of each attempt of a request that is retried for `patience`.
 pub fn request_timeout(patience: Duration) -> Duration {
     patience.clamp(TIMEOUTS.0, TIMEOUTS.1)
-}
-
-/// Fails if the cluster version has no change feed. The node would answer `unavailable`, and the request would be retried in vain.
-pub fn check_feed_version(status: &Status) -> Result<()> {
-    // A node that is not ready may be about to learn a higher cluster version.
-    match status.level.filter(|_| status.ready) {
-        Some(cluster_version) if !Feature::Feed.is_in(cluster_version) => {
-            Err(CommandError::usage(format!(
-                "this command needs the change feed of cluster version {}, but the cluster version is {cluster_version}, so that nodes of earlier releases can \
-             take part. If all nodes run this release, type `sterna upgrade finish`",
-                Feature::Feed.cluster_version()
-            )))
-        }
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// Says which of these regions the node cannot reach, if any.

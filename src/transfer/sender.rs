@@ -11,7 +11,7 @@ use sterna_command::backoff::Backoff;
 use sterna_command::merge_policy::policy_of;
 use sterna_placement::MergePolicy;
 use sterna_wire::Blob;
-use sterna_wire::json::{ErrorDetails, KeyspaceEntry, Status};
+use sterna_wire::json::{ErrorDetails, KeyspaceEntry};
 
 /// Bytes of one request. The HTTP API takes 32 MiB.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -23,8 +23,6 @@ const KEY_BYTES_MAX: usize = 512 << 10;
 const ROUND_BATCHES: usize = 8;
 /// Bytes of a round, which is held in memory.
 const ROUND_BYTES_MAX: usize = 64 << 20;
-/// Nodes that know this cluster version take `ttl=none`, even before the upgrade is finished.
-const TTL_PARAMETER_VERSION: u16 = 9;
 
 /// A record of a file.
 #[derive(Debug)]
@@ -156,27 +154,13 @@ impl Sender {
 }
 
 /// The path at which change records keep their expiry: a key without one does not get the keyspace's default time to live.
-pub fn restore_path(status: &Status, keyspace: &KeyspaceEntry) -> String {
+pub fn restore_path(keyspace: &KeyspaceEntry) -> String {
     let path = keyspace_path("changes", &keyspace.name);
     // No other keyspace applies a default to change records.
     if policy_of(keyspace) != Some(MergePolicy::Redis) || keyspace.partitions.is_none() {
         return path;
     }
-
-    // Behind a load balancer, any node may get the requests.
-    let peers = status.peers.iter().filter(|peer| peer.up);
-    let mut versions = peers.map(|peer| peer.level).chain([status.level_known]);
-    let needed = Some(TTL_PARAMETER_VERSION);
-    if status.level >= needed || versions.all(|version| version >= needed) {
-        return path + "?ttl=none";
-    }
-
-    tracing::warn!(
-        "if `{}` has a default time to live, keys without one get it, because some nodes run an earlier release. To avoid that, \
-         upgrade them first",
-        keyspace.name
-    );
-    path
+    path + "?ttl=none"
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::process;
 
 use serde_json::Value;
 use sterna_command::RunningCommand;
-use sterna_test_fake::{LINES, assert_contains};
+use sterna_test_fake::{LINES, assert_contains, utf16};
 use sterna_test_support::programs::lacks;
 
 type Setup = sterna_test_fake::Setup<Command>;
@@ -262,10 +262,6 @@ async fn whoever_follows_the_hints_gets_the_values() {
     if ["sh", "iconv", "gzip"].into_iter().any(lacks) {
         return;
     }
-    let utf16 = |text: &str| -> Vec<u8> {
-        let units = format!("\u{feff}{text}");
-        units.encode_utf16().flat_map(u16::to_le_bytes).collect()
-    };
     let consul = br#"[{"key":"a","flags":0,"value":"b25lLCAidHdvIg=="}]"#.to_vec();
     let etcd = br#"{"header":{},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":2,"value":"b25lLCAidHdvIg=="}]}"#;
     let dynamo = br#"{"Item":{"id":{"S":"a"},"v":{"S":"one, \"two\""}}}"#.to_vec();
@@ -434,6 +430,28 @@ async fn a_checkpoint_of_the_first_release_is_resumed() {
     let output = setup.run("import @a.ndjson --key id --resume").await;
     assert!(output.starts_with("3 records written"), "{output}");
     assert_eq!(setup.fake.values("default").len(), 1);
+}
+
+#[tokio::test]
+async fn an_import_of_utf16_is_resumed_at_its_record() {
+    let setup = Setup::new().await;
+    let bytes = utf16("id,v\r\nä,🐦\r\nb,\"two\r\nlines\"\r\nc,東京\r\n");
+    setup.write("a.csv", &bytes);
+
+    let layout = r#"{"key":"id","value":"v"}"#;
+    let job = format!(
+        r#"{{"keyspace":"default","layout":{layout},"file_bytes":{}}}"#,
+        bytes.len()
+    );
+    let progress = r#"{"records":2,"written":2,"replaced":0,"errors":0,"errors_bytes":0}"#;
+    setup.write("a.csv.sterna-import", format!("[{job},{progress}]"));
+
+    let output = setup.run("import @a.csv --key id --value v --resume").await;
+    assert!(output.starts_with("3 records written"), "{output}");
+    assert_eq!(
+        Vec::from_iter(setup.fake.values("default")),
+        [(b"c".to_vec(), "東京".into())]
+    );
 }
 
 /// Lines of all types, and some that delete.

@@ -1,6 +1,6 @@
 //! `sterna watch`: prints the changes of a keyspace.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use sterna_client::Outcome;
 use sterna_client::internal::segment;
+use sterna_command::cluster_version;
 use sterna_command::options::NodeArgs;
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
 use sterna_core::Consistency;
@@ -88,14 +89,14 @@ impl WatchArgs {
 
     async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
-        let status = client.status().await?;
+        let status = cluster_version::status(&client).await?;
         let saved = (self.position_file.as_deref()).map_or(Ok(None), read_position)?;
         let position = saved.as_ref().unwrap_or(&self.after);
         let keyspace = self.named_keyspace.as_ref().unwrap_or(&self.keyspace);
         let mut confinement = ConfinementCheck::begin(&self.node, &status, keyspace).await?;
         let mut feed = Feed::new(&client, &status, keyspace, position, SILENCE_MAX)?.with_rewind();
         if self.expiry_of_keys {
-            feed = feed.with_expiry_of_keys(&status);
+            feed = feed.with_expiry_of_keys();
         }
         let prefix = format!("&prefix={}", segment(self.prefix.as_bytes()));
 
@@ -144,7 +145,7 @@ fn sync_output() -> io::Result<()> {
 }
 
 fn read_position(path: &Path) -> Result<Option<String>> {
-    match fs::read_to_string(path) {
+    match File::open(path).and_then(sterna_wire::text::read) {
         Ok(text) => Ok(Some(text.trim().to_owned()).filter(|position| !position.is_empty())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(CommandError::file("read", path)(error)),

@@ -1,4 +1,4 @@
-//! JSON in requests and responses. Fields have a default if a node of an earlier release may not send them.
+//! JSON in requests and responses.
 //!
 //! `Name` is the name of a region: nodes borrow it, and clients own it.
 #![expect(
@@ -111,7 +111,7 @@ pub struct Field {
     pub counter: Option<i128>,
 }
 
-/// `GET /v1/status`.
+/// `GET /v1/status`. It parses the answer of any release, so that a program can find out that a node is too old for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub cluster: String,
@@ -205,13 +205,13 @@ pub struct KeyspaceEntry {
     /// The number of partitions, if the keyspace sets it explicitly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u16>,
-    /// The effective number of partitions. Earlier releases omit it.
+    /// The effective number of partitions.
     #[serde(default)]
     pub partition_count: u16,
-    /// Which keys may be evicted as soon as they are written. Earlier releases omit it.
+    /// Which keys may be evicted as soon as they are written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evicts: Option<Evicts>,
-    /// A change has created it, and the answering node has never taken part in an election of it. Earlier releases omit it.
+    /// A change has created it, and the answering node has never taken part in an election of it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub not_begun_here: bool,
 }
@@ -326,28 +326,15 @@ pub struct TopologyState<History> {
     /// The last fully applied topology, while the current change is incomplete.
     pub last_complete: Option<String>,
     /// For each region, how many partitions hold up the present change.
-    #[serde(default)]
     pub unsettled: BTreeMap<String, usize>,
     /// Nodes that have not reported since the change.
-    #[serde(default)]
     pub waiting_for: Vec<String>,
     /// The name of the caller, as it would be in the history. `None` if access is not controlled.
     pub caller: Option<String>,
-    /// Partitions led by this node whose replicas are not yet where they belong. This and the next three are for clients of an
-    /// earlier release.
-    #[serde(default)]
+    /// Partitions led by this node whose replicas are not yet where they belong.
     pub moving: usize,
-    /// The node's region is about to lose a keyspace, or all.
-    #[serde(default)]
-    pub is_leaving: bool,
-    /// How many partitions the node's region has.
-    #[serde(default)]
-    pub partitions: usize,
-    /// Partitions led by this node that hold up no change.
-    #[serde(default)]
-    pub settled: Vec<String>,
     pub history: History,
-    #[serde(rename = "level", default)]
+    #[serde(rename = "level")]
     pub cluster_version: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<GrowthState>,
@@ -408,27 +395,19 @@ pub struct KeyspaceSettings {
     pub strong: bool,
     pub partitions: u16,
     pub regions: Vec<String>,
-    /// Earlier releases omit it.
-    #[serde(default)]
     pub confined: bool,
     pub replication: u16,
     pub consistency: String,
     pub split_transactions: bool,
     pub max_bytes: Option<u64>,
     pub eviction: Option<String>,
-    /// Earlier releases omit it.
-    #[serde(default)]
     pub whole_sets: bool,
-    /// Earlier releases omit it.
-    #[serde(default)]
     pub causal: bool,
-    /// Earlier releases omit it.
-    #[serde(default)]
     pub ordered_lists: bool,
     pub refuse_after_s: Option<u64>,
     pub ttl_s: Option<u64>,
     pub conflicts_kept_s: Option<u64>,
-    /// `None` for a strong keyspace. Earlier releases omit it.
+    /// `None` for a strong keyspace.
     pub priority: Option<String>,
     /// Whether it is the default keyspace of Redis clients.
     pub default: bool,

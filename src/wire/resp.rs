@@ -1,6 +1,6 @@
 //! Replies in RESP, the protocol of Redis.
 //!
-//! The Redis endpoint encodes them, and clients decode them. Up to cluster version 6, leaders also send RESP to the endpoint.
+//! The Redis endpoint encodes them, and clients decode them.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::Reply;

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::json::Status;
 
-/// The warning of a node that runs with `--export-only`. It is the only sign of that in the status of an earlier release.
+/// The warning of a node that runs with `--export-only`.
 pub const EXPORT_ONLY: &str = "this node runs with --export-only, and accepts no writes";
 
 /// An answer with further fields. They are not in the answer's own type, which programs may construct through `sterna-client`.
@@ -25,43 +25,30 @@ pub struct Identified<T> {
 
 /// The answer of `GET /v1/status`.
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields of the JSON")]
 pub struct FullStatus {
     /// The status, and the cluster of the node.
     #[serde(flatten)]
     pub identified: Identified<Status>,
-    /// The node's partitions of strong keyspaces that wait for other regions. Earlier releases do not send it.
-    pub unavailable_strong: Option<u64>,
-    /// The epoch of the node's topology and tokens. Earlier releases send neither it nor the options.
-    pub epoch: Option<u64>,
+    /// The node's partitions of strong keyspaces that wait for other regions.
+    pub unavailable_strong: u64,
+    /// The epoch of the node's topology and tokens.
+    pub epoch: u64,
     /// The options with which each keyspace could be created again.
-    #[serde(default)]
     pub keyspace_options: BTreeMap<String, Map<String, Value>>,
     /// Whether the cluster has keyspaces that the caller's token may not use. The answer leaves them out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hides_keyspaces: bool,
-    /// The keyspaces that have grown, with the ids that they began with. Earlier releases do not send it.
-    #[serde(default)]
+    /// The keyspaces that have grown, with the ids that they began with.
     pub first_ids: BTreeMap<String, u32>,
     /// A node without a cluster id belongs to the cluster with which it shares one of these.
-    #[serde(default)]
     pub founders: BTreeSet<String>,
-    /// Whether the node refuses writes for lack of disk space. Earlier releases say so only in words.
-    pub is_disk_low: Option<bool>,
-    /// Whether the node runs with `--export-only`. Earlier releases say so only in words.
-    pub is_export_only: Option<bool>,
-    /// For each connected node of another region, how many milliseconds ago it last answered. Earlier releases omit it.
-    #[serde(default)]
+    /// Whether the node refuses writes for lack of disk space.
+    pub is_disk_low: bool,
+    /// Whether the node runs with `--export-only`.
+    pub is_export_only: bool,
+    /// For each connected node of another region, how many milliseconds ago it last answered.
     pub silent_ms: BTreeMap<String, u64>,
-}
-
-impl FullStatus {
-    /// Like the field, but also for earlier releases.
-    pub fn is_disk_low(&self) -> bool {
-        self.is_disk_low.unwrap_or_else(|| {
-            let mut reasons = self.identified.answer.not_ready.iter();
-            reasons.any(|why| why.contains("`disk_low_bytes`") || why.contains("`disk_full_bytes`"))
-        })
-    }
 }
 
 /// Nodes that have the data of the same cluster.

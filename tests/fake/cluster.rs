@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use sterna_core::{FeedPosition, KeyspaceId, Token};
+use sterna_core::{CLUSTER_VERSION, FeedPosition, KeyspaceId, Token};
 use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Changes, Content, Deletion};
 use sterna_wire::erasure::Erasure;
@@ -47,9 +47,8 @@ pub struct State {
     pub has_real_positions: bool,
     /// What each page of a feed reports.
     pub bulk_deletions: Vec<BulkDeletion>,
-    /// `None` in earlier releases, which lack the route.
-    pub erasures: Option<Vec<Erasure>>,
-    /// The error code with which that route fails.
+    pub erasures: Vec<Erasure>,
+    /// The error code with which the route for erasures fails.
     pub erasures_fault: Option<&'static str>,
     /// Keyspaces besides `default`, with their merge policies.
     pub keyspaces: Vec<(&'static str, &'static str)>,
@@ -70,11 +69,10 @@ pub struct State {
     pub collections: Vec<Value>,
     /// The paths and queries of all listings.
     pub listings: Vec<String>,
-    /// The cluster version, and the highest that the nodes support. `None` in the first release.
+    /// The cluster version, and the highest that the nodes support. `None` stands for those of this release.
     pub cluster_versions: Option<(u16, u16)>,
     pub cluster_id: Option<&'static str>,
-    /// `None` in earlier releases.
-    pub epoch: Option<u64>,
+    pub epoch: u64,
     /// The headers of all requests.
     pub headers: Vec<HeaderMap>,
     nodes: Vec<Node>,
@@ -261,7 +259,7 @@ impl State {
             json!({"node": node.name, "region": node.region, "zone": "a", "http": node.address})
         });
         let peers = self.nodes.iter().filter(|peer| peer.name != node.name);
-        let (cluster_version, known) = self.cluster_versions.unzip();
+        let (cluster_version, known) = self.versions();
         let peers = peers.map(|peer| json!({"node": peer.name, "up": true, "level": known}));
         let keyspaces = [("default", "lww")].iter().chain(&self.keyspaces);
         let keyspaces = keyspaces.map(|(name, merge)| {
@@ -277,8 +275,14 @@ impl State {
             "partitions": PARTITIONS, "available": PARTITIONS, "leading": 1, "level": cluster_version, "level_known": known,
             "peers": peers.collect::<Vec<_>>(), "nodes": nodes.collect::<Vec<_>>(),
             "keyspaces": keyspaces.collect::<Vec<_>>(), "cluster_id": self.cluster_id, "epoch": self.epoch,
-            "keyspace_options": BTreeMap::from_iter(options),
+            "keyspace_options": BTreeMap::from_iter(options), "unavailable_strong": 0, "is_disk_low": false, "is_export_only": false,
+            "first_ids": {}, "founders": [], "silent_ms": {}, "split": [],
             "limits": {"key_bytes_max": 8192, "value_bytes_max": 1 << 20}, "counters": {}})
+    }
+
+    fn versions(&self) -> (u16, u16) {
+        self.cluster_versions
+            .unwrap_or((CLUSTER_VERSION, CLUSTER_VERSION))
     }
 
     fn regions(&self) -> Vec<&String> {
@@ -366,10 +370,11 @@ impl State {
 
     /// A page with one erasure.
     fn erasures(&self, query: &BTreeMap<&str, &str>) -> Response<Body> {
-        let (Some(all), None) = (&self.erasures, self.erasures_fault) else {
-            return error(self.erasures_fault.unwrap_or("no_route"));
-        };
+        if let Some(code) = self.erasures_fault {
+            return error(code);
+        }
 
+        let all = &self.erasures;
         let after = query.get("after").copied().unwrap_or_default();
         let mut items = Vec::from_iter(all.iter().filter(|it| *it.id > *after));
         items.sort_by_key(|it| &it.id);
@@ -499,10 +504,15 @@ async fn serve(
         (&Method::GET, ["v1", "changes", keyspace]) => state.feed(keyspace, &query),
         (&Method::POST, ["v1", "changes", keyspace]) => ok(&state.add_changes(keyspace, &body)),
         (&Method::GET, ["v1", "erasures"]) => state.erasures(&query),
+        (&Method::GET, ["v1", "cluster"]) => {
+            ok(&json!({"findings": [], "regions": [], "links": []}))
+        }
+        (&Method::GET, ["v1", "revocations"]) => ok(&json!({"revocations": {}})),
         (&Method::GET, ["v1", "tokens"]) => ok(&json!({"tokens": {}})),
         (&Method::GET, ["v1", "topology"]) => ok(
             &json!({"epoch": 1, "home": "eu", "text": "cluster = \"fake\"",
-            "unfinished": 0, "last_complete": null, "caller": null, "history": []}),
+            "unfinished": 0, "last_complete": null, "caller": null, "history": [], "unsettled": {}, "moving": 0, "waiting_for": [],
+            "level": state.versions().0}),
         ),
         (&Method::GET, ["v1", "kv", keyspace]) => {
             state.listings.push(head.uri.to_string());

@@ -18,6 +18,7 @@ use aws_lc_rs::rand::SystemRandom;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use sterna_command::{CommandError, Result};
+use sterna_wire::text;
 
 /// Of a longer public key, backups record only so many characters at each end. A post-quantum key has about 2,000.
 const KEY_END_CHARS: usize = 32;
@@ -253,15 +254,10 @@ fn read_keys(path: &Path, mut add: impl FnMut(&str) -> Result<(), &'static str>)
             "is itself encrypted: in its place, write <(age --decrypt FILE)",
         ));
     }
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(refusal(
-            "is in UTF-16, as PowerShell writes it: save it as UTF-8",
-        ));
-    }
 
-    let text = String::from_utf8_lossy(&bytes);
+    let text = text::read(bytes.as_slice()).map_err(CommandError::file("read", path))?;
     let mut has_key = false;
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         let key = line.split('#').next().unwrap_or_default().trim();
         if !key.is_empty() {
             add(key).map_err(|why| refusal(&format!("line {number} {why}")))?;

@@ -37,8 +37,6 @@ impl Poller {
             let client = client.clone().or_timeout(request_timeout(patience));
             let error = match self.fetch_new(&client).await {
                 Ok(erasures) => return Ok(erasures),
-                // An earlier release erases nothing.
-                Err(error) if error.is_code("no_route") => break,
                 Err(error) => error,
             };
 

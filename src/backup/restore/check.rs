@@ -12,7 +12,6 @@ use sterna_core::Consistency;
 use sterna_placement::{KeyspaceOptions, MergePolicy};
 use sterna_transfer::feed::find_keyspace;
 use sterna_transfer::sender::{Sender, restore_path};
-use sterna_wire::change_record::{Change, Content};
 use sterna_wire::json::{KeyspaceEntry, Limits, Status};
 
 use super::erased::Erased;
@@ -122,7 +121,7 @@ impl RestoreArgs {
             let target = Target::new(client, status, found, self.patience)?;
             let sender = Sender {
                 client: target.client.clone().with_timeout(Some(TIMEOUT)),
-                path: restore_path(status, found),
+                path: restore_path(found),
                 batch: BATCH,
                 concurrency: CONCURRENCY,
                 patience: self.patience,
@@ -184,26 +183,18 @@ impl RestoreArgs {
         bar: &ProgressBar,
     ) -> Result<Summary> {
         let mut summary = Summary::default();
-        let mut has_expiring_fields = false;
         for (folder, entry) in &job.chain {
             let is_full = entry.is_full();
             let checked = check_records(reader, folder, entry, bar, |record| {
                 if job.keys.contains(&record) {
                     summary.add(&record, is_full);
                     summary.erased += u64::from(job.is_erased(&record));
-                    if let Change::Put { content, .. } = &record.change {
-                        has_expiring_fields |= matches!(content, Content::ExpiringField(..));
-                    }
                 }
             });
             // The errors of segments name their files.
             let folder = if entry.track.is_some() { "" } else { folder };
             checked.map_err(reader.store.error("read", folder))?;
         }
-        if has_expiring_fields {
-            job.target.check_field_deadlines()?;
-        }
-        tables::check_index_keys(&job.target, &summary.tables)?;
 
         // Redis clients may have fields and members as long as values.
         let is_like_value = job.target.merge == Some(MergePolicy::Redis)

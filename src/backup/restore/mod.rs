@@ -28,7 +28,7 @@ use sterna_client::Client;
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::{CommandError, Exit, Result, RunningCommand};
 use sterna_core::{Consistency, Wall};
-use sterna_transfer::feed::{check_feed_version, find_keyspace};
+use sterna_transfer::feed::find_keyspace;
 use sterna_transfer::sender::Sender;
 use sterna_wire::json::Status;
 use tokio::time::Instant;
@@ -212,8 +212,6 @@ impl RestoreArgs {
             ));
         }
         let (status, mut own) = Description::fetch(&client).await?;
-        // Before the backups are read, which may take long.
-        check_feed_version(&status)?;
         let (mut catalog, start) = (load(reader, notes)?, Instant::now());
         clusters::add_missed_ids(&mut catalog.backups, Some(&mut own));
         self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;

@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 use sterna_command::backoff::repeat_if_failed;
-use sterna_command::current_topology::{CurrentTopology, current};
+use sterna_command::current_topology::{CurrentTopology, current, parse_stored};
 use sterna_command::{CommandError, Result};
 use sterna_core::Feature;
+use sterna_placement::migrate::lift_text;
 use sterna_placement::{KeyspaceOptions, Topology, keyspace_options, with_kept_defaults};
 use sterna_transfer::feed::find_keyspace;
 use sterna_wire::json::Status;
@@ -50,11 +51,10 @@ impl Rebuild<'_> {
     ) -> Result<()> {
         self.check_map()?;
         let now = current(self.client).await?;
-        let topology =
-            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
+        let topology = parse_stored(&now.text)?.at_version(now.cluster_version);
         let present = with_kept_defaults(keyspace_options(&now.text), &topology);
 
-        let mut nodes: toml::Table = now.text.parse().unwrap_or_default();
+        let mut nodes: toml::Table = lift_text(&now.text).parse().unwrap_or_default();
         nodes.remove("keyspace");
         let nodes = nodes.to_string();
 

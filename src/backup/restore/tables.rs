@@ -1,6 +1,6 @@
 //! Checks which tables a restore can replace, and drops tables.
 //!
-//! Before cluster version 9, a restore drops each table that it replaces, and creates it again. Later it uses [fills](super::fill).
+//! The saved tables themselves come back through [fills](super::fill).
 
 use std::collections::BTreeSet;
 
@@ -18,12 +18,12 @@ const CONCURRENT_CALLS: usize = 32;
 /// A name that no table is likely to have.
 const UNUSED_NAME: &str = "sterna-restore.unused";
 
-/// The names of the selected tables in a keyspace. Fails if one is protected, or if its name would not become free after a drop.
-pub(super) async fn to_drop(
+/// Fails if one of the selected tables is protected against deletion.
+pub(super) async fn check_unprotected(
     target: &Target<'_>,
     keys: &Selection,
     saved: &NewestTables,
-) -> Result<Vec<String>> {
+) -> Result<()> {
     let names = selected(target, keys, saved).await?;
     let replies = call_each(target, "DescribeTable", &names).await?;
     for (name, reply) in names.iter().zip(replies) {
@@ -35,32 +35,14 @@ pub(super) async fn to_drop(
             )));
         }
     }
-    if !names.is_empty() && !target.keyspace.strong && !target.has_fills() {
-        target.check_regions().await.map_err(|why| {
-            CommandError::Stopped(format!(
-                "{why}, and a table can be replaced only while all regions of `{}` are available",
-                target.keyspace.name
-            ))
-        })?;
-    }
-    Ok(names)
+    Ok(())
 }
 
-/// Fails if a saved table is missing and cannot be created now. A node asks the deciding region before it says that a table is missing.
+/// Fails if the saved tables cannot be created now. A fill can take any name, so only the deciding region must answer. A node asks that
+/// region before it says that a table is missing.
 pub(super) async fn check_creatable(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
-    let names = saved_names(saved);
-    if target.has_fills() && !names.is_empty() {
-        // A fill can take any name, so only the deciding region must answer.
-        return call(target, "DescribeTable", UNUSED_NAME).await.map(drop);
-    }
-
-    let replies = call_each(target, "DescribeTable", &names).await?;
-    for (name, reply) in names.iter().zip(replies) {
-        if reply.pointer("/Table/TableStatus").and_then(Value::as_str) == Some("DELETING") {
-            return Err(CommandError::Stopped(format!(
-                "table `{name}` is being deleted, and its name is free only when all regions are connected"
-            )));
-        }
+    if !saved_names(saved).is_empty() {
+        call(target, "DescribeTable", UNUSED_NAME).await?;
     }
     Ok(())
 }
@@ -69,8 +51,6 @@ pub(super) async fn check_creatable(target: &Target<'_>, saved: &NewestTables) -
 pub(super) fn check_renamable(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
     let problem = if !target.has_tables() {
         "--as-table is for keyspaces with tables: choose one with -k"
-    } else if !target.has_fills() {
-        "--as-table needs cluster version 9. If all nodes run this release, type `sterna upgrade finish`"
     } else if saved_names(saved).is_empty() {
         "the backup has no such table: check --key, or give a time at which the table existed with --at"
     } else {
@@ -79,24 +59,6 @@ pub(super) fn check_renamable(target: &Target<'_>, saved: &NewestTables) -> Resu
     Err(CommandError::usage(format!(
         "nothing was changed: {problem}"
     )))
-}
-
-/// Fails if a saved table has an index that the cluster does not take yet. The nodes would refuse it only after other tables are replaced.
-pub(super) fn check_index_keys(target: &Target<'_>, saved: &NewestTables) -> Result<()> {
-    if target.has_multi_attribute_keys() {
-        return Ok(());
-    }
-
-    for (name, table) in saved.iter() {
-        if description_of(table).is_some_and(|it| it.has_multi_attribute_keys()) {
-            return Err(CommandError::usage(format!(
-                "nothing was changed: table `{}` has an index with a multi-attribute key, which this cluster cannot store yet: upgrade \
-                 its nodes, and run `sterna upgrade finish`",
-                name.escape_ascii()
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Fails if a table has this name.
@@ -166,11 +128,10 @@ pub(super) async fn drop_unsaved(
 }
 
 /// Calls an operation for a table. The reply is `null` if there is none.
-pub(super) async fn call(target: &Target<'_>, operation: &str, table: &str) -> Result<Value> {
+async fn call(target: &Target<'_>, operation: &str, table: &str) -> Result<Value> {
     let keyspace = &target.keyspace.name;
+    let request = json!({"TableName": table});
 
-    // `DeleteTable` must drop the table in all regions, also if a proxy hides from the node which client sends it.
-    let request = json!({"TableName": table, "SternaAllRegions": true});
     match target
         .client
         .call_dynamodb(keyspace, operation, &request)

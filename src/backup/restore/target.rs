@@ -11,7 +11,7 @@ use sterna_command::backoff::{Backoff, explain_wait};
 use sterna_command::merge_policy::policy_of;
 use sterna_command::replicas::replicas_among;
 use sterna_command::{CommandError, Result};
-use sterna_core::{Consistency, Feature};
+use sterna_core::Consistency;
 use sterna_placement::MergePolicy;
 use sterna_transfer::feed::{Feed, NOW, START, cut_off, nearest, nodes, request_timeout};
 use sterna_wire::change_record::{Change, ChangeRecord, TableChange};
@@ -62,29 +62,6 @@ impl<'a> Target<'a> {
         self.merge == Some(MergePolicy::Tables)
     }
 
-    /// Whether the keyspace has tables, and the cluster can fill them unseen.
-    pub(super) fn has_fills(&self) -> bool {
-        let has_feature = |version| Feature::TableFills.is_in(version);
-        self.has_tables() && self.status.level.is_some_and(has_feature)
-    }
-
-    /// Fails if the fields of hashes cannot expire in the cluster.
-    pub(super) fn check_field_deadlines(&self) -> Result<()> {
-        if self.status.level >= Some(Feature::FieldDeadlines.cluster_version()) {
-            return Ok(());
-        }
-        Err(CommandError::usage(format!(
-            "the backup has expiring fields for `{}`, which this cluster cannot store yet: upgrade its nodes, and run \
-             `sterna upgrade finish`",
-            self.keyspace.name
-        )))
-    }
-
-    /// Whether global indexes can have several attributes in a part of their keys.
-    pub(super) fn has_multi_attribute_keys(&self) -> bool {
-        self.status.level >= Some(Feature::MultiAttributeKeys.cluster_version())
-    }
-
     /// A feed with all that the region has acknowledged.
     pub(super) fn feed(&self, position: &str) -> Result<Feed> {
         let name = &self.keyspace.name;
@@ -127,7 +104,7 @@ impl<'a> Target<'a> {
         });
         let replies = join_all(replies).await.into_iter().flatten();
 
-        let low = replies.filter(|it| it.body.is_disk_low()).map(|reply| {
+        let low = replies.filter(|it| it.body.is_disk_low).map(|reply| {
             let status = reply.body.identified.answer;
             format!("\n{}: {}", status.node, status.not_ready.join("; "))
         });
@@ -201,19 +178,10 @@ impl<'a> Target<'a> {
         let regions = Vec::from_iter(self.other_regions().filter(is_cut_off).map(str::to_owned));
         self.skipped.get_or_init(|| regions);
         tracing::warn!(
-            "{why}: `{}` arrives there later, and merges with what is there{}",
-            self.keyspace.name,
-            self.second_restore_warning()
+            "{why}: `{}` arrives there later, and merges with what is there",
+            self.keyspace.name
         );
         Ok(true)
-    }
-
-    /// What to append to a sentence about a region that lacks the data. Empty if a restore there does no harm.
-    pub(super) fn second_restore_warning(&self) -> &'static str {
-        if self.status.level >= Some(Feature::CounterBases.cluster_version()) {
-            return "";
-        }
-        ". Do not restore there as well: counters would double"
     }
 
     /// Whether the keyspace has nothing but the names of dropped tables.

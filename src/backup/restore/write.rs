@@ -36,13 +36,13 @@ pub(super) struct Written {
 }
 
 impl RestoreArgs {
-    /// Deletes the selected keys and tables, unless one of the tables cannot be replaced. Tables that fills replace stay for now.
+    /// Deletes the selected keys, unless one of the selected tables cannot be replaced. The tables stay until their fills are complete.
     pub(super) async fn make_all_empty(
         &self,
         jobs: &[Job<'_>],
         summaries: &[Summary],
     ) -> Result<()> {
-        let (mut drops, mut others) = (Vec::new(), Vec::new());
+        let mut others = Vec::new();
         for (job, summary) in jobs.iter().zip(summaries) {
             if !job.target.has_tables() {
                 others.push(job);
@@ -58,21 +58,15 @@ impl RestoreArgs {
                 tables::check_creatable(target, saved)
                     .await
                     .map_err(unchanged)?;
-                let names = tables::to_drop(target, job.keys, saved).await;
-                let names = names.map_err(unchanged)?;
-                if !target.has_fills() {
-                    drops.extend(names.into_iter().map(|name| (job, name)));
-                }
+                tables::check_unprotected(target, job.keys, saved)
+                    .await
+                    .map_err(unchanged)?;
             } else if !job.target.is_empty().await? {
                 return Err(job.has_data());
             }
         }
         for job in others {
             self.make_empty(job).await?;
-        }
-        for (job, name) in drops {
-            let dropped = tables::call(&job.target, "DeleteTable", &name).await;
-            dropped.map_err(|error| job.stopped(&error.to_string()))?;
         }
         Ok(())
     }
@@ -137,7 +131,7 @@ impl RestoreArgs {
             expired,
             erased,
             refused,
-        } = if job.target.has_fills() {
+        } = if job.target.has_tables() {
             Box::pin(self.replace_tables(reader, job, summary, bar)).await?
         } else {
             Self::write(reader, job, summary, &mut eviction_check, bar).await?
@@ -179,8 +173,6 @@ impl RestoreArgs {
         eviction_check: &mut EvictionCheck,
         bar: &ProgressBar,
     ) -> Result<Written> {
-        job.send_all(definitions(&summary.tables)).await?;
-
         let send = async |rows: Vec<Row>| {
             eviction_check.add(&rows);
             let errors = job.sender.send(rows).await?;
@@ -298,9 +290,8 @@ impl RestoreArgs {
                 is_everywhere = false;
             }
         }
-        if !is_everywhere && let Some(job) = jobs.first() {
-            let warning = job.target.second_restore_warning();
-            writeln!(out, "  The data arrives by itself{warning}")?;
+        if !is_everywhere {
+            writeln!(out, "  The data arrives by itself")?;
         }
         Ok(is_everywhere)
     }

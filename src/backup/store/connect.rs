@@ -28,10 +28,6 @@ pub(super) struct Profile {
 }
 
 pub(super) fn connect(scheme: &str, bucket: &str, profile: Profile) -> io::Result<Objects> {
-    #[expect(
-        deprecated,
-        reason = "ring has no post-quantum key exchange; see SECURITY.md"
-    )]
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     // This fails only if a provider is installed already.
     _ = provider.install_default();

@@ -248,9 +248,10 @@ async fn files_of_keys_are_read_as_people_save_them() {
     );
     setup.write("team", text);
     setup.write("secret", format!("\u{feff}{} \r\n\r\n", BOB.1));
+    setup.write("powershell", sterna_test_fake::utf16(BOB.1));
 
     setup.run("backup @backups --recipients-file @team").await;
-    for name in ["ann", "secret"] {
+    for name in ["ann", "secret", "powershell"] {
         let output = setup
             .run(&format!("backup verify @backups --identity @{name}"))
             .await;
@@ -271,7 +272,7 @@ async fn wrong_keys_are_refused_with_the_cause_and_are_not_printed() {
         (backup, ANN.1.as_bytes(), "line 1 is a secret key"),
         (backup, cut(ANN.0), "mistyped or cut off"),
         (backup, b"\nssh-ed25519 AAAA", "line 2 is no public key"),
-        (backup, b"\xff\xfea\0g\0e\0", "UTF-16"),
+        (backup, b"\n# J\xfcrgen", "line 2 is not UTF-8"),
         (restore, b"", "has no key"),
         (restore, ANN.0.as_bytes(), "is a public key"),
         (restore, cut(ANN.1), "mistyped or cut off"),

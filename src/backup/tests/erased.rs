@@ -20,7 +20,7 @@ pub(crate) fn erase(setup: &Setup, keyspace: &str, key: &str, at_ms: u64) {
 
 fn list_erasure(setup: &Setup, keyspace: &str, name: Name<'_>, at_ms: u64) {
     let mut state = setup.fake.state();
-    state.erasures.get_or_insert_default().push(Erasure {
+    state.erasures.push(Erasure {
         id: format!("{at_ms:020}"),
         keyspace: keyspace.to_owned(),
         at_ms,
@@ -137,7 +137,7 @@ async fn an_erasure_that_ends_during_a_backup_is_saved_and_applies_to_it() {
     };
     tokio::join!(setup.run("backup @backups"), erasure);
 
-    setup.fake.state().erasures = None;
+    setup.fake.state().erasures.clear();
     assert_contains(&setup.run("restore @backups --replace").await, LEFT_OUT);
 }
 
@@ -242,7 +242,7 @@ async fn damaged_and_missing_erasures_are_found() {
 
     let restore = format!("restore @backups --replace --at {first}");
     assert_contains(&setup.run(&restore).await, LEFT_OUT);
-    setup.fake.state().erasures = None;
+    setup.fake.state().erasures.clear();
     assert_contains(&setup.run(&restore).await, "it has changed");
     assert_eq!(keys(&setup, "default"), ["anna"]);
 

@@ -108,9 +108,8 @@ async fn a_backup_and_its_changes_are_restored_into_another_cluster() {
 }
 
 #[tokio::test]
-async fn expiring_fields_need_a_later_format_and_cluster_version() {
+async fn expiring_fields_need_a_later_format() {
     let (setup, mut other) = (Setup::new().await, Setup::new().await);
-    setup.fake.state().cluster_versions = Some((8, 9));
     for (line, format) in [
         (r#"{"key":"k","field":"field_expires","value":"x"}"#, 2),
         (
@@ -127,10 +126,34 @@ async fn expiring_fields_need_a_later_format_and_cluster_version() {
     }
 
     other.dir = setup.dir;
-    other.fake.state().cluster_versions = Some((8, 9));
-    let output = other.run("restore @backups").await;
-    assert_contains(&output, "has expiring fields");
-    assert!(other.fake.lines("default").is_empty());
+    other.run("restore @backups").await;
+    assert_eq!(other.fake.lines("default"), setup.fake.lines("default"));
+}
+
+#[tokio::test]
+async fn old_names_in_a_backup_are_read_as_todays() {
+    let setup = backed_up().await;
+    let folder = folders(&setup).pop().unwrap();
+    let old = "[limits]\nsilence_max_ms = 1500\n[[keyspace]]\nname = \"carts\"\nconsistency = \"each_quorum\"\n";
+    fs::write(folder.join("topology.toml"), old).unwrap();
+
+    // The options of `carts` are only in the topology.
+    edit_manifest(&folder, |manifest| {
+        manifest["keyspaces"]["default"]["options"] = json!({"consistency": "each_quorum"});
+    });
+
+    let printed = setup.run("restore @backups --print-topology").await;
+    assert_contains(&printed, "all_regions");
+    assert!(!printed.contains("silence_max_ms"), "{printed}");
+
+    let store = crate::store::open(&setup.dir.path().join("backups")).unwrap();
+    let reader = crate::reader::Reader::without_secret(&*store);
+    let name = folder.file_name().unwrap().to_str().unwrap();
+    let manifest = Manifest::read(reader, name).unwrap();
+    for keyspace in ["default", "carts"] {
+        let options = manifest.options(reader, keyspace).unwrap().unwrap();
+        assert_eq!(options["consistency"], "all_regions", "{keyspace}");
+    }
 }
 
 #[tokio::test]
@@ -264,23 +287,27 @@ async fn a_backup_waits_for_other_regions_once() {
 }
 
 #[tokio::test]
-async fn commands_that_need_the_feed_refuse_a_lower_version_at_once() {
+async fn commands_refuse_an_old_cluster_before_they_do_anything() {
     let setup = backed_up().await;
     fs::write(setup.dir.path().join("all.ndjson"), LINES).unwrap();
-    setup.fake.state().cluster_versions = Some((4, 7));
+    setup.fake.state().cluster_versions = Some((10, 11));
     for line in [
         "backup @backups",
         "restore @backups",
         "export @new.ndjson --all",
         "import @all.ndjson",
+        "import @all.ndjson --key key",
+        "import @all.ndjson --table items",
         "watch",
     ] {
+        setup.fake.state().headers.clear();
         let ended = tokio::time::timeout(Duration::from_secs(10), setup.run(line)).await;
         let output = ended.expect(line);
         assert!(
-            output.contains("cluster version is 4") && output.contains("`sterna upgrade finish`"),
+            output.contains("cluster version 10") && output.contains("`sterna upgrade finish`"),
             "{line}: {output}"
         );
+        assert_eq!(setup.fake.state().headers.len(), 1, "{line}");
     }
 }
 
@@ -288,7 +315,7 @@ async fn commands_that_need_the_feed_refuse_a_lower_version_at_once() {
 async fn cluster(id: &'static str) -> Setup {
     let setup = Setup::new().await;
     setup.fake.state().cluster_id = Some(id);
-    setup.fake.state().epoch = Some(1);
+    setup.fake.state().epoch = 1;
     setup
         .fake
         .put("eu", "default", b"owner", Some(id.as_bytes()));
@@ -732,14 +759,15 @@ async fn only_a_restore_of_whole_keyspaces_is_repeated_with_replace() {
 async fn failing(command: &str, failing: Method, code: &'static str) -> String {
     let setup = backed_up().await;
     let client = Client::new(&setup.fake.headers("host")[0]).unwrap();
-    let mut status = json!(client.status().await.unwrap());
+    let status = sterna_command::cluster_version::full_status(&client).await;
+    let mut status = json!(status.unwrap());
     status["keyspaces"][0]["regions"] = json!(["eu", "us"]);
     let error = |status, code| (status, json!({"error": {"code": code, "message": "fake"}}));
     let serve = move |method: Method, uri: Uri| {
         let (status, body) = match uri.path() {
             "/v1/status" => (StatusCode::OK, status.clone()),
             "/v1/topology" => error(StatusCode::FORBIDDEN, "forbidden"),
-            "/v1/erasures" => error(StatusCode::NOT_FOUND, "no_route"),
+            "/v1/erasures" => (StatusCode::OK, json!({"items": [], "total": 0})),
             _ if method == failing => error(StatusCode::SERVICE_UNAVAILABLE, code),
             _ => (
                 StatusCode::OK,

@@ -6,7 +6,7 @@ use std::io::Write;
 use clap::{Args, Subcommand};
 use indicatif::{HumanDuration, ProgressBar};
 use serde_json::{Value, json};
-use sterna_client::internal::{JsonReply, segment};
+use sterna_client::internal::segment;
 use sterna_client::{Client, Error};
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::table::write;
@@ -94,13 +94,13 @@ impl NodeCommandArgs {
             Action::MayStop(args) => self.may_stop(&client, args, out).await,
             Action::Hold { name, time } => {
                 let body = json!({ "for_s": time.as_secs() });
-                answer::<Value>(client.post_json(&hold_path(name), &body).await)?;
+                client.post_json::<Value>(&hold_path(name), &body).await?;
 
                 let text = format!("{name} is held in place for {}", HumanDuration(*time));
                 self.print_change(out, name, Some(time.as_secs()), &text)
             }
             Action::Release { name } => {
-                answer::<Value>(client.delete_json(&hold_path(name)).await)?;
+                client.delete_json::<Value>(&hold_path(name)).await?;
 
                 let text = format!(
                     "{name} is released: it has no hold now, and its earlier failures no longer count"
@@ -241,16 +241,7 @@ impl WaitLog {
 }
 
 async fn read_list(client: &Client) -> Result<NodeList> {
-    answer(client.get_json("/v1/nodes").await)
-}
-
-fn answer<T>(reply: Result<JsonReply<T>, Error>) -> Result<T> {
-    match reply {
-        Err(error) if error.is_code("no_route") => Err(CommandError::usage(
-            "this node's release does not know `sterna node`: ask a node that is upgraded, with --endpoint",
-        )),
-        reply => Ok(reply?.body),
-    }
+    Ok(client.get_json("/v1/nodes").await?.body)
 }
 
 fn hold_path(name: &str) -> String {

@@ -1,7 +1,6 @@
 //! `sterna cert revoke`, `revoked` and `unrevoke`: the certificates that a running cluster refuses.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +11,8 @@ use sterna_client::Client;
 use sterna_client::internal::{JsonReply, segment};
 use sterna_command::options::NodeArgs;
 use sterna_command::table::write;
-use sterna_command::{CommandError, Exit, Result};
+use sterna_command::text_file::read_text;
+use sterna_command::{CommandError, Exit, Result, cluster_version};
 use sterna_core::Wall;
 use sterna_net::{Subject, read_certificate};
 use sterna_placement::{Revocation, RevocationId};
@@ -140,8 +140,7 @@ impl Which {
 }
 
 async fn read_target(file: &Path, client: &Client) -> Result<Target> {
-    let bytes = fs::read(file).map_err(CommandError::file("read", file))?;
-    let Some((subject, key_hash)) = read_certificate(&String::from_utf8_lossy(&bytes)) else {
+    let Some((subject, key_hash)) = read_certificate(&read_text(file)?) else {
         return Err(CommandError::usage(format!(
             "{} does not begin with the PEM certificate of an administrator or a node: name their .pem file. A CA is not revoked, but \
              replaced with `sterna cert rotate`",
@@ -153,7 +152,7 @@ async fn read_target(file: &Path, client: &Client) -> Result<Target> {
         Subject::Node(name, _) => (name.cluster, format!("node {}", name.node), Some(name.node)),
     };
 
-    let reached = client.status().await?.cluster;
+    let reached = cluster_version::status(client).await?.cluster;
     if cluster != reached {
         return Err(CommandError::usage(format!(
             "{} is a certificate for cluster `{cluster}`, but the node belongs to `{reached}`: check the file and --endpoint",

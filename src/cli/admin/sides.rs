@@ -15,7 +15,7 @@ pub(super) struct Sides {
 impl Sides {
     /// Notes the id of a node. Ids also show two clusters whose nodes cannot reach each other.
     pub(super) fn add_node(&mut self, node: &str, cluster_id: Option<String>) {
-        // A node without one is new, or runs an earlier release.
+        // A node without one is new.
         if cluster_id.is_some() {
             let nodes = [node.to_owned()].into();
             self.add(SideEntry { cluster_id, nodes });

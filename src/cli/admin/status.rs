@@ -11,7 +11,7 @@ use sterna_client::Client;
 use sterna_client::internal::JsonReply;
 use sterna_command::options::NodeArgs;
 use sterna_command::table::{or_dash, write};
-use sterna_command::{Exit, Result};
+use sterna_command::{Exit, Result, cluster_version};
 use sterna_server::console::{NodeHealth, RedisActivity};
 use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 use sterna_wire::status::FullStatus;
@@ -95,7 +95,6 @@ struct RegionActivity {
 
 #[derive(Deserialize)]
 struct NodeEntry {
-    /// Earlier releases do not say.
     health: Option<NodeHealth>,
 }
 
@@ -116,6 +115,9 @@ impl StatusArgs {
             let is_ready = status.body.get("ready") == Some(&Value::Bool(true));
             return Ok(Exit::success_if(is_ready && !client.has_fallen_back()));
         }
+
+        // The status of a node that is recent enough is shown at any cluster version, because it says what the node waits for.
+        cluster_version::check(client.status().await?.level_known)?;
 
         let reply: FullStatus = client.get_json("/v1/status").await?.body;
         let status = reply.identified.answer;
@@ -199,8 +201,6 @@ impl Overview {
     async fn read(client: &Client) -> Self {
         match client.get_json("/v1/cluster").await {
             Ok(reply) => reply.body,
-            // Early releases lack the route.
-            Err(error) if error.is_code("no_route") => Self::default(),
             Err(error) => Self {
                 problem: Some(format!(
                     "cannot check for full keyspaces and errors: {error}"
@@ -281,10 +281,7 @@ fn redis_line(region: &RegionActivity) -> Option<String> {
         .then(|| format!("Redis in {}: {}", region.name, parts.join(", ")))
 }
 
-fn strong_warning(status: &Status, unavailable: Option<u64>) -> Option<&'static str> {
-    // In the releases that do not count them, only strong partitions can be unavailable on a node that is ready.
-    let unavailable = unavailable.unwrap_or(status.partitions.saturating_sub(status.available));
-
+fn strong_warning(status: &Status, unavailable: u64) -> Option<&'static str> {
     let has_strong = status.keyspaces.iter().any(|keyspace| keyspace.strong);
     (has_strong && status.ready && unavailable > 0).then_some(
         "partitions of strong keyspaces are not available here: they need a majority of their replicas in all regions together",
@@ -304,7 +301,7 @@ fn replicas(keyspace: &KeyspaceEntry, status: &Status) -> String {
 impl RegionsArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
-        let status = client.status().await?;
+        let status = cluster_version::status(&client).await?;
         let (pairs, unreachable) = gather(&client, &status).await;
         if self.json {
             let nodes: Vec<&String> = unreachable.iter().map(|(node, _)| node).collect();
@@ -423,13 +420,11 @@ mod tests {
         (keyspace.strong, keyspace.replication) = (true, 3);
         keyspace.regions = vec!["eu".to_owned(), "us".to_owned()];
         assert_eq!(replicas(&status.keyspaces[0], &status), "3 in all");
-        assert_eq!(strong_warning(&status, None), None);
         status.available -= 1;
-        assert!(strong_warning(&status, None).is_some());
-        assert!(strong_warning(&status, Some(1)).is_some());
+        assert!(strong_warning(&status, 1).is_some());
 
         // The partition belongs to another keyspace, which waits for its lost data.
-        assert_eq!(strong_warning(&status, Some(0)), None);
+        assert_eq!(strong_warning(&status, 0), None);
     }
 
     #[tokio::test]

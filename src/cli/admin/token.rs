@@ -11,10 +11,10 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use sterna_client::Client;
 use sterna_client::internal::{JsonReply, segment};
-use sterna_command::current_topology::current;
+use sterna_command::current_topology::{current, parse_stored};
 use sterna_command::options::{NodeArgs, duration};
 use sterna_command::table::{or_dash, write};
-use sterna_command::{CommandError, Exit, Result, clock};
+use sterna_command::{CommandError, Exit, Result, clock, cluster_version};
 use sterna_core::Wall;
 use sterna_placement::{AccessToken, Permission, Topology, units};
 use sterna_server::console::LastUses;
@@ -134,6 +134,8 @@ impl NewTokenArgs {
 impl TokenArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write, notes: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
+        cluster_version::status(&client).await?;
+
         match &self.action {
             TokenAction::Create(args) => {
                 let mut secret = [0; SECRET_BYTES];
@@ -174,7 +176,7 @@ impl TokenArgs {
 /// Prints the tokens. With `uses`, the table has one more column.
 async fn list(client: &Client, uses: Option<&LastUses>, out: &mut dyn Write) -> Result<()> {
     let tokens = tokens(client).await?;
-    let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let topology = parse_stored(&current(client).await?.text)?;
 
     let rows = tokens.into_iter().map(|(name, token)| {
         let permissions = token.permissions.iter();
@@ -225,7 +227,7 @@ fn explain_gaps(uses: &LastUses, notes: &mut dyn Write) -> Result<Exit> {
         let nodes = uses.silent.join(", ");
         writeln!(
             notes,
-            "warning: the uses at these nodes are missing, because they do not answer or run an earlier release: {nodes}"
+            "warning: the uses at these nodes are missing, because they do not answer: {nodes}"
         )?;
     }
     Ok(Exit::success_if(uses.silent.is_empty()))
@@ -254,7 +256,7 @@ pub(crate) async fn name_warnings(
 
 /// Says which keyspace the Redis clients of a token get, unless `--keyspace` has made that plain.
 async fn where_it_leads(client: &Client, name: &str) -> Result<Option<String>> {
-    let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let topology = parse_stored(&current(client).await?.text)?;
     let Some(token) = tokens(client).await?.remove(name) else {
         return Ok(None);
     };

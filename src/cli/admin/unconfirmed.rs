@@ -1,8 +1,7 @@
 //! Fails a command whose change of access is stored, but has not reached all nodes.
 
-use sterna_command::current_topology::CurrentTopology;
+use sterna_command::current_topology::{CurrentTopology, parse_stored};
 use sterna_command::{CommandError, Result};
-use sterna_placement::Topology;
 use sterna_wire::json::Unconfirmed;
 
 /// Names the regions and nodes that may lack a change. `risk` is what they may do meanwhile.
@@ -14,7 +13,7 @@ pub(crate) fn check_confirmed(unconfirmed: &Unconfirmed, risk: &str) -> Result<(
     let regions = unconfirmed.regions.iter();
     let regions = regions.map(|(region, nodes)| format!("region {region} ({})", nodes.join(", ")));
     let mut places = Vec::from_iter(regions);
-    // A node of an earlier release names no regions.
+    // A node of 0.6.0 names no regions.
     if places.is_empty() {
         places.clone_from(&unconfirmed.nodes);
     }
@@ -33,10 +32,8 @@ pub(crate) fn check_confinement(
     after: &CurrentTopology,
     repeated: Option<&str>,
 ) -> Result<()> {
-    let old =
-        Topology::parse("the cluster's topology", &before.text)?.at_version(before.cluster_version);
-    let new =
-        Topology::parse("the cluster's topology", &after.text)?.at_version(after.cluster_version);
+    let old = parse_stored(&before.text)?.at_version(before.cluster_version);
+    let new = parse_stored(&after.text)?.at_version(after.cluster_version);
 
     let confined = new.keyspaces.iter().filter(|keyspace| {
         let was_open = old

@@ -10,7 +10,7 @@ use sterna_client::internal::JsonReply;
 use sterna_command::current_topology::{current, user};
 use sterna_command::options::NodeArgs;
 use sterna_command::table::{or_dash, write};
-use sterna_command::{CommandError, Exit, Result};
+use sterna_command::{CommandError, Exit, Result, cluster_version};
 use sterna_core::CLUSTER_VERSION;
 use sterna_wire::json::Status;
 
@@ -19,8 +19,8 @@ use sterna_wire::json::Status;
 /// Upgrade one node after the other: stop it, and start the new release on the same data. Until all nodes have the new release,
 /// and you finish the upgrade, the cluster uses only what the previous release knows. So each node can go back to it.
 ///
-/// The cluster version is a number that says which formats and features the nodes may use. Each release supports all cluster
-/// versions up to its own. JSON calls it `level`.
+/// The cluster version is a number that says which formats and features the nodes may use. Each release supports its own cluster
+/// version and that of the previous release. JSON calls it `level`.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna upgrade status
@@ -68,13 +68,9 @@ struct NodeVersion {
 
 impl Versions {
     async fn read(client: &Client) -> Result<Self> {
-        let status = client.status().await?;
-        let (Some(cluster), Some(known)) = (status.level, status.level_known) else {
-            return Err(CommandError::Stopped(format!(
-                "node {} still runs the first release: upgrade it, or ask another node with --endpoint",
-                status.node
-            )));
-        };
+        let status = cluster_version::status(client).await?;
+        let (cluster, known) = status.level.zip(status.level_known).unwrap_or_default();
+
         let cluster_version = |node: &str| {
             let mut peers = status.peers.iter();
             match peers.find(|peer| peer.node == node) {
@@ -96,11 +92,8 @@ impl Versions {
     }
 
     /// Adds what the nodes say about themselves. A node of an earlier release takes all its peers for as old as it is.
-    async fn add_reports(&mut self, client: &Client) {
-        // Releases before cluster version 7 have no overview.
-        let Ok(overview) = client.get_json::<Value>("/v1/cluster").await else {
-            return;
-        };
+    async fn add_reports(&mut self, client: &Client) -> Result<()> {
+        let overview = client.get_json::<Value>("/v1/cluster").await?;
         let regions = overview
             .body
             .get("regions")
@@ -122,6 +115,7 @@ impl Versions {
                 self.known = self.known.max(known);
             }
         }
+        Ok(())
     }
 }
 
@@ -129,7 +123,7 @@ impl Versions {
 pub(super) fn reminder(status: &Status) -> Option<String> {
     let (cluster_version, known) = (status.level?, status.level_known?);
 
-    // An empty node that waits for its cluster shows only the version that its file needs.
+    // An empty node that waits for its cluster has yet to learn the version.
     (status.ready && cluster_version < known).then(|| {
         format!(
             "the cluster version is {cluster_version} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
@@ -145,7 +139,7 @@ impl UpgradeArgs {
         match self.action {
             UpgradeAction::Status { json } => {
                 if versions.known < CLUSTER_VERSION {
-                    versions.add_reports(&client).await;
+                    versions.add_reports(&client).await?;
                 }
                 versions.print(json, out)
             }
@@ -238,23 +232,18 @@ mod tests {
     #[tokio::test]
     async fn unfinished_upgrades_are_shown() {
         let fake = Fake::start(&[("eu", 2)]).await;
-        let first = run::<Command>(&fake, "upgrade status")
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(first.contains("first release"), "{first}");
-        fake.state().cluster_versions = Some((1, 2));
+        fake.state().cluster_versions = Some((11, 12));
         let (exit, text) = run_to_exit::<Command>(&fake, "upgrade status")
             .await
             .unwrap();
         assert_eq!(exit, Exit::Negative);
         assert!(
-            text.contains("The cluster version is 1") && text.contains("upgrade finish"),
+            text.contains("The cluster version is 11") && text.contains("upgrade finish"),
             "{text}"
         );
         let status = run::<Command>(&fake, "status").await.unwrap();
-        assert!(status.contains("cluster version is 1 of 2"), "{status}");
-        fake.state().cluster_versions = Some((2, 2));
+        assert!(status.contains("cluster version is 11 of 12"), "{status}");
+        fake.state().cluster_versions = Some((11, 11));
         let (exit, text) = run_to_exit::<Command>(&fake, "upgrade status")
             .await
             .unwrap();
@@ -269,13 +258,16 @@ mod tests {
     #[tokio::test]
     async fn a_node_of_an_earlier_release_cannot_finish_an_upgrade() {
         let fake = Fake::start(&[("eu", 2)]).await;
-        for versions in [(7, 7), (7, 8)] {
+        for (versions, cause) in [
+            ((11, 11), "`eu-1` still runs an earlier"),
+            ((10, 11), "with that program"),
+        ] {
             fake.state().cluster_versions = Some(versions);
             let error = run::<Command>(&fake, "upgrade finish")
                 .await
                 .unwrap_err()
                 .to_string();
-            assert!(error.contains("`eu-1` still runs an earlier"), "{error}");
+            assert!(error.contains(cause), "{error}");
         }
     }
 }

@@ -9,7 +9,8 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::json;
 use sterna_client::Client;
-use sterna_command::options::{NodeArgs, duration, warn_if_obsolete};
+use sterna_command::cluster_version;
+use sterna_command::options::{NodeArgs, duration};
 use sterna_command::replicas::replicas_among;
 use sterna_command::{Exit, Result};
 use sterna_server::api::NodeDigests;
@@ -54,8 +55,6 @@ pub(crate) struct VerifyArgs {
     /// Print JSON. It names all differences; without it only the first 20 are printed
     #[arg(long)]
     json: bool,
-    #[arg(long, hide = true)]
-    all: bool,
 }
 
 /// A partition: keyspace and number.
@@ -128,9 +127,8 @@ struct Difference {
 
 impl VerifyArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
-        warn_if_obsolete("--all", self.all);
         let client = self.node.client()?;
-        let mut status = client.status().await?;
+        let mut status = cluster_version::status(&client).await?;
         let until = Instant::now() + self.wait;
         let mut history = History::default();
         // Visible on a terminal only.

@@ -26,7 +26,7 @@ pub(super) struct RequestArgs {
     #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
     session: Option<String>,
     /// The key, members and field names are written as hex digits, such as 00ff
-    #[arg(long, alias = "key-hex")]
+    #[arg(long)]
     hex: bool,
     /// Print JSON
     #[arg(long)]

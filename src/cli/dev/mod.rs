@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use sterna_command::signals::stop_signal;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{CLUSTER_VERSION, Eviction};
 use sterna_net::make_ca;
@@ -24,7 +24,7 @@ use sterna_server::node::{RunningNode, StartMode};
 
 use crate::cli::cert::{cannot_certify, now};
 use crate::cli::serve::file_limit::FileLimit;
-use crate::cli::serve::nodes::{emulate_links, explain_deferred, lock, read_revision, run};
+use crate::cli::serve::nodes::{emulate_links, lock, read_revision, run};
 use crate::cli::serve::web_pages::WebPages;
 use live::watch;
 use nodes::DevCluster;
@@ -90,7 +90,6 @@ impl DevArgs {
         if let Some(node) = topology.nodes().next() {
             writeln!(out, "console: http://{}/ui", node.http)?;
         }
-        explain_deferred(out, &name, &revision)?;
         if revision.epoch > 0 && revision.text != text {
             writeln!(
                 out,
@@ -184,8 +183,8 @@ fn newest(data: &Path) -> Result<Option<Revision>> {
 /// Reads the given file, or `default` if it exists, or the built-in topology. Returns its name and text.
 fn read_or_default(file: Option<&Path>, default: &Path) -> Result<(String, String)> {
     match file {
-        Some(file) => Ok((file.display().to_string(), read_topology(file)?)),
-        None if default.exists() => Ok((default.display().to_string(), read_topology(default)?)),
+        Some(file) => Ok((file.display().to_string(), read_text(file)?)),
+        None if default.exists() => Ok((default.display().to_string(), read_text(default)?)),
         None => Ok((DEFAULT_TOPOLOGY.0.to_owned(), DEFAULT_TOPOLOGY.1.to_owned())),
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use sterna_command::{CommandError, Result};
-use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
+use sterna_core::NodeId;
 use sterna_net::wan::Wan;
 use sterna_net::{Identity, PeerName, Pem, make_node};
 use sterna_placement::membership::Roster;
@@ -133,7 +133,7 @@ impl DevCluster {
                     node: node.name.clone(),
                 };
                 let data = lock(&self.data.path().join(&node.name))?;
-                if revision.epoch == 0 && revision.cluster_version > FIRST_CLUSTER_VERSION {
+                if revision.epoch == 0 {
                     // Nobody else stores the cluster version before the first change.
                     store_revision(data.path(), revision)
                         .map_err(CommandError::file("write to", data.path()))?;

@@ -6,13 +6,13 @@ mod network;
 mod peers;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
 use sterna_command::options::duration;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Duration, NodeId};
 use sterna_net::{PeerInfo, PeerName, Prober};
@@ -69,7 +69,7 @@ impl DoctorArgs {
     pub(super) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let name = self.node_name()?;
         let path = (self.topology.clone()).unwrap_or_else(|| self.dir.join("topology.toml"));
-        let file = Topology::parse(&path.display().to_string(), &read_topology(&path)?)?;
+        let file = Topology::parse(&path.display().to_string(), &read_text(&path)?)?;
         let stored = read_revision(&self.data)?;
         let has_run = stored.is_some();
         let mut topology = match stored {
@@ -153,7 +153,8 @@ impl DoctorArgs {
                 path.display()
             ))
         };
-        let text = fs::read_to_string(&path).map_err(|error| missing(&error.to_string()))?;
+        let text = File::open(&path).and_then(sterna_wire::text::read);
+        let text = text.map_err(|error| missing(&error.to_string()))?;
         let name = (text.lines().rev()).find_map(|line| line.trim().strip_prefix("STERNA_NODE="));
         let name = name.ok_or_else(|| missing("it has no STERNA_NODE"))?;
         Ok(name.trim_matches(['"', '\'']).to_owned())

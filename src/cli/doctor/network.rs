@@ -89,10 +89,7 @@ impl PeerCheck<'_> {
                     Reply::Refuses(_) | Reply::Refused(_) => {
                         traffic(inbound, *node, probe) == InboundTraffic::Connection
                     }
-                    Reply::EarlierRelease
-                    | Reply::NotListed
-                    | Reply::NoAddress(_)
-                    | Reply::Silence => true,
+                    Reply::NotListed | Reply::NoAddress(_) | Reply::Silence => true,
                 })
             };
             _ = tokio::time::timeout_at(deadline, inbound.wait_for(is_needless)).await;
@@ -122,7 +119,6 @@ impl PeerCheck<'_> {
                 waiting.extend(status.waiting.map(|why| Severity::Warning.of("cluster", why)));
                 Severity::Ok.of("ports", "the node runs")
             }
-            Reply::EarlierRelease => Severity::Ok.of("ports", "the node runs an earlier release"),
             Reply::Status(..) => Severity::Warning.of(
                 "ports",
                 format!("another doctor has {address}: the node can start when that has ended"),

@@ -64,9 +64,6 @@ impl Diagnosis<'_> {
                 }
                 return findings;
             }
-            Reply::EarlierRelease => {
-                return self.reached("runs an earlier release (clock and certificate not checked)");
-            }
             Reply::NotListed if self.is_split => {
                 return self.reached(&format!("answers, and its topology does not have {local}"));
             }

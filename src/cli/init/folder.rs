@@ -1,9 +1,9 @@
 //! The directory of a cluster: which files it has, and what is in them. `docs/configuration.md` shows it.
 
-use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 use sterna_net::{Identity, Pem, Subject, make_certificate};
 use sterna_placement::Topology;
@@ -124,11 +124,10 @@ impl Folder<'_> {
     }
 
     fn read_pem(&self, name: &str) -> Result<Pem> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(CommandError::file("read", path));
         let (certificate, key) = certificate_files(&self.certs(), name)?;
         Ok(Pem {
-            certificate: read(&certificate)?,
-            key: read(&key)?,
+            certificate: read_text(&certificate)?,
+            key: read_text(&key)?,
         })
     }
 

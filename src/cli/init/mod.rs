@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_net::make_ca;
 use sterna_placement::Topology;
@@ -102,7 +102,7 @@ impl InitArgs {
                 self.dir.display()
             )));
         }
-        let text = read_topology(&file)?;
+        let text = read_text(&file)?;
         let topology = Topology::parse(&file.display().to_string(), &text)?;
         Ok((text, topology))
     }

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use sterna_client::internal::{JsonReply, segment};
-use sterna_command::current_topology::CurrentTopology;
+use sterna_command::current_topology::{CurrentTopology, parse_stored};
 use sterna_command::options::NodeArgs;
 use sterna_command::table::write;
-use sterna_command::{CommandError, Exit, Result};
+use sterna_command::{Exit, Result, cluster_version};
 use sterna_placement::{Cap, Topology};
 
 /// Limit the bandwidth that replication takes between two regions.
@@ -68,6 +68,8 @@ struct CapEntry<'a> {
 impl CapArgs {
     pub(crate) async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let client = self.node.client()?;
+        cluster_version::status(&client).await?;
+
         let reply = match &self.action {
             Action::Set { direction, mbit } => {
                 let body = json!({ "mbit": mbit.mbit() });
@@ -76,16 +78,9 @@ impl CapArgs {
             Action::Remove(direction) => client.delete_json(&direction.path()).await,
             Action::List => client.get_json("/v1/topology").await,
         };
-        let reply: JsonReply<CurrentTopology> = match reply {
-            Err(error) if error.is_code("no_route") => {
-                return Err(CommandError::usage(
-                    "this node's release has no caps: upgrade all nodes, and type `sterna upgrade finish`",
-                ));
-            }
-            reply => reply?,
-        };
+        let reply: JsonReply<CurrentTopology> = reply?;
 
-        let topology = Topology::parse("the cluster's topology", &reply.body.text)?;
+        let topology = parse_stored(&reply.body.text)?;
         self.print(out, &topology)?;
         Ok(Exit::Success)
     }

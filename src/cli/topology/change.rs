@@ -8,19 +8,20 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use sterna_client::internal::JsonReply;
 use sterna_client::{Client, Error};
-use sterna_command::current_topology::{CurrentTopology, current, user};
+use sterna_command::current_topology::{CurrentTopology, current, parse_stored, user};
 use sterna_command::options::NodeArgs;
 use sterna_command::table::write;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Duration, Wall};
+use sterna_placement::migrate::lift_text;
 use sterna_placement::{ALL_REGIONS, Topology};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
 use super::force;
 use super::lost::lost;
-use super::outdated::{NEEDS_FOUNDED, with_epoch, with_founded};
+use super::outdated::{NEEDS_FOUNDED_MAX, with_epoch, with_founded};
 use super::plan::Plan;
 use crate::cli::admin::unconfirmed::check_confinement;
 
@@ -105,8 +106,8 @@ impl ChangeCommand {
         match self {
             Self::Get(args) => {
                 let now = current(&args.client()?).await?;
-                let mut text = with_epoch(&now.text, now.epoch);
-                if NEEDS_FOUNDED.contains(&now.cluster_version) {
+                let mut text = with_epoch(&lift_text(&now.text), now.epoch);
+                if now.cluster_version <= NEEDS_FOUNDED_MAX {
                     text = with_founded(&text);
                 }
                 write!(out, "{text}")?;
@@ -114,7 +115,7 @@ impl ChangeCommand {
             }
             Self::Plan(args) => {
                 let client = args.show.node.client()?;
-                let (now, text) = (current(&client).await?, read_topology(&args.file)?);
+                let (now, text) = (current(&client).await?, read_text(&args.file)?);
                 let plan = Plan::new(&client, &now, &args.file, &text).await?;
                 if args.show.json {
                     writeln!(out, "{}", json!(plan))?;
@@ -210,7 +211,7 @@ async fn change(
             reply => {
                 let changed = reply?.body;
                 let [before, after] = [&now.text, &changed.text].map(|text| {
-                    let topology = Topology::parse("the cluster's topology", text);
+                    let topology = parse_stored(text);
                     topology.map(|it| it.keyspaces).unwrap_or_default()
                 });
                 let created = after
@@ -229,7 +230,7 @@ async fn change(
 }
 
 async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result<Exit> {
-    let text = read_topology(&args.file)?;
+    let text = read_text(&args.file)?;
 
     // A node that is given up stops at once, and could not show the progress.
     let client = &if args.force {
@@ -267,7 +268,7 @@ async fn apply(client: &Client, args: &ApplyArgs, out: &mut dyn Write) -> Result
         ));
     }
     if args.force {
-        let before = Topology::parse("the cluster's topology", &now.text)?;
+        let before = parse_stored(&now.text)?;
         let next = Topology::parse("the new topology", &plan.text)?;
         force::confirm(client, &before, &next, args.yes, out).await?;
     }
@@ -313,10 +314,8 @@ pub(super) struct PendingChange {
 impl PendingChange {
     /// The change that has led from the text `before` to `after`.
     pub(super) fn new(after: &CurrentTopology, before: &str) -> Result<Self> {
-        let before =
-            Topology::parse("the cluster's topology", before)?.at_version(after.cluster_version);
-        let topology = Topology::parse("the cluster's topology", &after.text)?
-            .at_version(after.cluster_version);
+        let before = parse_stored(before)?.at_version(after.cluster_version);
+        let topology = parse_stored(&after.text)?.at_version(after.cluster_version);
         Ok(Self {
             epoch: after.epoch,
             changes: before.describe_change(&topology),
@@ -326,8 +325,7 @@ impl PendingChange {
 
     /// Fails if somebody has undone the change, or a part of it.
     fn check(&self, now: &CurrentTopology) -> Result<()> {
-        let present =
-            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
+        let present = parse_stored(&now.text)?.at_version(now.cluster_version);
         let missing = present.describe_change(&self.topology);
         let is_mine = |line: &&String| self.changes.contains(line);
         let Some(line) = missing
@@ -452,7 +450,7 @@ fn progress(now: &CurrentTopology) -> String {
 }
 
 fn strong_keyspaces(now: &CurrentTopology) -> String {
-    let topology = Topology::parse("the cluster's topology", &now.text);
+    let topology = parse_stored(&now.text);
     let keyspaces = topology.into_iter().flat_map(|it| it.keyspaces);
     let names = keyspaces.filter(|it| it.is_strong).map(|it| it.name);
     Vec::from_iter(names).join(", ")

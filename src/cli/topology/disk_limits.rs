@@ -39,7 +39,7 @@ impl Overview {
 
 /// Fails if `next` would stop a node, and returns warnings otherwise.
 ///
-/// The node that gets the change checks this, too, unless it runs an earlier release.
+/// The node that gets the change checks this, too.
 pub(super) async fn check_disk_limits(
     client: &Client,
     before: &Topology,

@@ -73,7 +73,7 @@ fn signs_of_life(region: &Region, status: &FullStatus) -> Option<String> {
         return None;
     }
 
-    // Earlier releases do not tell the time. But they close a connection that has been silent for a few seconds.
+    // A node tells no time for its own region. But it closes a connection that has been silent for a few seconds.
     let silences = connected.iter().filter_map(|it| status.silent_ms.get(*it));
     let when = match silences.min() {
         Some(millis) => format!("{:.1} s ago", Duration::from_millis(*millis).as_secs_f64()),

@@ -7,9 +7,9 @@ use clap::Args;
 use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 use sterna_client::Client;
-use sterna_command::current_topology::{CurrentTopology, current};
+use sterna_command::current_topology::{CurrentTopology, current, parse_stored};
 use sterna_command::{CommandError, Exit, Result};
-use sterna_placement::{Keyspace, MergePolicy, Topology};
+use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::json::{GrowthPlan, GrowthState};
 
 use super::change::{POLL_INTERVAL, await_all_nodes};
@@ -119,7 +119,7 @@ impl GrowArgs {
 
     /// The keyspace, and its number of partitions.
     fn keyspace(&self, now: &CurrentTopology) -> Result<(Keyspace, u16)> {
-        let topology = Topology::parse("the cluster's topology", &now.text)?;
+        let topology = parse_stored(&now.text)?;
         let found = topology
             .keyspace_named(&self.name)
             .map(|it| (it.clone(), it.partition_count(topology.partitions)));
@@ -138,7 +138,7 @@ impl GrowArgs {
             return Ok(partitions);
         }
 
-        let topology = Topology::parse("the cluster's topology", &now.text)?;
+        let topology = parse_stored(&now.text)?;
         Ok(topology.advised_partitions(keyspace))
     }
 

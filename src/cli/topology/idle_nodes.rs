@@ -24,7 +24,6 @@ struct Usage {
     name: String,
     /// `None` while each region has a partition without a leader.
     bytes: Option<u64>,
-    /// Earlier releases omit this and the commands.
     requests_per_second: Option<f64>,
     #[serde(default)]
     cross_slot_commands: BTreeSet<String>,

@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sterna_client::Client;
 use sterna_client::internal::segment;
-use sterna_command::current_topology::{CurrentTopology, current};
+use sterna_command::current_topology::{CurrentTopology, current, parse_stored};
 use sterna_command::options::NodeArgs;
 use sterna_command::table::{or_dash, write};
 use sterna_command::{CommandError, Exit, Result};
-use sterna_core::{Consistency, Duration, Feature, NodeId, PartitionId, RegionId};
+use sterna_core::{Consistency, Duration, NodeId, PartitionId, RegionId};
 use sterna_placement::{
     Keyspace, KeyspaceOptions, MergePolicy, Placement, Region, Topology, units,
 };
@@ -198,7 +198,7 @@ impl Settings {
             .eviction
             .as_deref()
             .or(self.evict.then_some("allkeys-lru"));
-        // The default removes the option, so that earlier releases can read the topology.
+        // The default needs no line in the topology.
         let priority = self.priority.as_deref().map(|level| match level {
             "normal" => Value::Null,
             other => other.into(),
@@ -372,7 +372,7 @@ async fn follow(
         .changes
         .retain(|line| line.split([' ', ':']).any(|word| word == name));
     let (old, new) = (
-        Topology::parse("the cluster's topology", before)?.at_version(after.cluster_version),
+        parse_stored(before)?.at_version(after.cluster_version),
         &pending.topology,
     );
     if pending.changes.is_empty() {
@@ -400,7 +400,6 @@ async fn follow(
         .is_some_and(|(was, is)| was.regions != is.regions || !was.has_replication_of(is));
     let mut away = BTreeSet::new();
     let mut is_complete = false;
-    let has_founders = Feature::NamedFounders.is_in(after.cluster_version);
 
     // A change may be unable to complete: it waits for nodes that are away, or an earlier change has yet to move its data.
     let is_in_effect = async |now: &CurrentTopology| {
@@ -411,24 +410,14 @@ async fn follow(
             .collect();
         let is_known =
             !now.unsettled.is_empty() && now.waiting_for.iter().all(|node| away.contains(node));
-        let is_held_up = if has_founders {
-            !now.waiting_for.is_empty()
-        } else {
-            !away.is_empty()
-        };
+        let is_held_up = !now.waiting_for.is_empty();
         is_complete = now.unfinished == 0;
         Ok(!moves_data && is_known && (is_held_up || now.unfinished > 1))
     };
     wait_until(client, &pending, is_in_effect, out).await?;
     if !away.is_empty() {
         let nodes = Vec::from_iter(away.iter().map(String::as_str)).join(", ");
-        let can_start = |keyspace| {
-            if has_founders {
-                has_majorities(keyspace, new, &away)
-            } else {
-                has_all_nodes(keyspace, new, &away)
-            }
-        };
+        let can_start = |keyspace| has_majorities(keyspace, new, &away);
         if was.is_none() && !is_complete && !is.is_none_or(can_start) {
             return Err(CommandError::Negative(format!(
                 "keyspace `{name}` is created, but waits for nodes that cannot be reached: {nodes}. Start them, or remove them from the topology"
@@ -509,24 +498,6 @@ fn has_majorities(keyspace: &Keyspace, topology: &Topology, away: &BTreeSet<Stri
         groups.all(|(region, members)| !is_reachable(region) || has_majority(members))
     };
     keyspace.regions.iter().any(is_reachable) && keyspace.partitions(topology.partitions).all(works)
-}
-
-/// The same below cluster version 11. To found its Raft groups, a keyspace then needs all nodes of a region, or of the whole cluster if
-/// it is strong.
-fn has_all_nodes(keyspace: &Keyspace, topology: &Topology, away: &BTreeSet<String>) -> bool {
-    let regions = keyspace
-        .regions
-        .iter()
-        .filter_map(|id| topology.region(*id));
-    let nodes = regions
-        .map(|region| Vec::from_iter(region.nodes.iter().map(|node| !away.contains(&node.name))));
-    let in_reachable_regions: Vec<bool> = nodes
-        .filter(|is_up| is_up.contains(&true))
-        .flatten()
-        .collect();
-    !keyspace.is_strong
-        && !in_reachable_regions.is_empty()
-        && !in_reachable_regions.contains(&false)
 }
 
 async fn list(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit> {

@@ -7,11 +7,10 @@ use futures_util::future::join_all;
 use serde_json::json;
 use sterna_client::internal::{JsonReply, segment};
 use sterna_client::{Client, Error, Outcome};
-use sterna_command::current_topology::current;
+use sterna_command::current_topology::{current, parse_stored};
 use sterna_command::table::write;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::RegionId;
-use sterna_placement::Topology;
 use sterna_wire::json::{RegionPartition, RegionState};
 
 /// Shows up to which time the other regions have the writes of a lost region.
@@ -56,7 +55,7 @@ pub(super) async fn lost(
             }
         }
     }
-    let topology = Topology::parse("the cluster's topology", &current(client).await?.text)?;
+    let topology = parse_stored(&current(client).await?.text)?;
     let lost = RegionId::of(region);
     let keyspaces = topology.keyspaces.iter();
     let shared = keyspaces

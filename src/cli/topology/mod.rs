@@ -429,13 +429,20 @@ mod tests {
         assert!(error.to_string().starts_with("read no/such.toml: "));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("wrong.toml");
-        std::fs::write(&path, b"\xff\xfec\0").unwrap();
+        std::fs::write(&path, b"# Z\xfcrich").unwrap();
         let error = check(&path, &mut Vec::new()).unwrap_err();
-        assert!(error.to_string().ends_with("save it as UTF-8"), "{error}");
-        std::fs::write(&path, "\u{feff}cluster = \"x\"\npartitions = 0\n").unwrap();
-        let error = show(&path, &mut Vec::new()).unwrap_err();
-        let wanted = format!("{}:2: `partitions` is 0: use 1 to 4096", path.display());
-        assert_eq!(error.to_string(), wanted);
+        assert!(error.to_string().contains("line 1 is not UTF-8"), "{error}");
+
+        let text = "cluster = \"x\"\npartitions = 0\n";
+        for bytes in [
+            format!("\u{feff}{text}").into_bytes(),
+            sterna_test_fake::utf16(text),
+        ] {
+            std::fs::write(&path, bytes).unwrap();
+            let error = show(&path, &mut Vec::new()).unwrap_err();
+            let wanted = format!("{}:2: `partitions` is 0: use 1 to 4096", path.display());
+            assert_eq!(error.to_string(), wanted);
+        }
     }
 
     #[test]

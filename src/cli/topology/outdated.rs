@@ -3,12 +3,10 @@
 //! A file from `sterna topology get` says how old it is. Any other file counts as outdated where it returns to an earlier state, or
 //! differs from what a command has set.
 
-use std::ops::RangeInclusive;
-
 use sterna_placement::ChangeEntry;
 
-/// The cluster versions at which nodes may run a release that reads `founded = true`, and does not wait for its cluster without it.
-pub(super) const NEEDS_FOUNDED: RangeInclusive<u16> = 9..=11;
+/// Up to this cluster version, nodes may run 0.6.0, which does not wait for its cluster without `founded = true`.
+pub(super) const NEEDS_FOUNDED_MAX: u16 = 11;
 
 /// Begins the first line of a file from `sterna topology get`. The epoch follows.
 const EPOCH_COMMENT: &str = "# The topology after change ";

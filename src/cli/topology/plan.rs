@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use indicatif::{HumanBytes, HumanDuration};
 use serde::Serialize;
 use sterna_client::{Client, Error};
-use sterna_command::current_topology::{CurrentTopology, user};
+use sterna_command::current_topology::{CurrentTopology, parse_stored, user};
 use sterna_command::{CommandError, Result};
 use sterna_core::{Duration, NodeId};
 use sterna_placement::{Placement, Topology, keep_addresses, keep_keyspaces};
@@ -34,7 +34,7 @@ pub(super) struct Plan {
     /// Whether it drops a keyspace that the author of the file cannot have seen.
     #[serde(skip)]
     pub(super) drops_unseen: bool,
-    /// The file as nodes of any release should get it.
+    /// The file as the nodes should get it.
     #[serde(skip)]
     pub(super) text: String,
     /// The shortest time that `copy_bytes_per_second` allows for the copies.
@@ -59,8 +59,7 @@ impl Plan {
         file: &Path,
         text: &str,
     ) -> Result<Self> {
-        let before =
-            Topology::parse("the cluster's topology", &now.text)?.at_version(now.cluster_version);
+        let before = parse_stored(&now.text)?.at_version(now.cluster_version);
         let status = client.status().await?;
         let peers = status.peers.iter().filter(|peer| peer.up);
         let working: BTreeSet<NodeId> = peers

@@ -18,7 +18,7 @@ use super::{Access, Client, Error, Response, keyspace_path, segment};
 pub struct Failure {
     /// What the public methods would return.
     pub error: Error,
-    /// `None` if the error's code has no reasons, or the node runs an earlier release.
+    /// `None` if the error's code has no reasons.
     pub reason: Option<String>,
 }
 
@@ -215,7 +215,7 @@ impl Client {
         let target = format!("DynamoDB_20120810.{operation}");
         let client = self.clone().with_header("x-amz-target", Some(target))?;
 
-        // Our commands mean a table even in a region whose replica of it is deleted. A proxy may hide from the node who we are.
+        // Our commands mean a table even in a region whose replica of it is deleted.
         let mut body = body.clone();
         if let Some(parameters) = body.as_object_mut() {
             parameters.entry("SternaAllRegions").or_insert(true.into());

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use clap::Args;
 use sterna_client::Client;
+use sterna_command::cluster_version;
 use sterna_command::merge_policy::policy_of;
-use sterna_command::options::{KeyspaceArgs, duration, warn_if_obsolete};
+use sterna_command::options::{KeyspaceArgs, duration};
 use sterna_command::signals::stop_signal;
 use sterna_command::{CommandError, Exit, Result, RunningCommand, clock};
 use sterna_placement::{MergePolicy, units};
@@ -111,10 +112,6 @@ pub struct BenchArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    #[arg(long, hide = true)]
-    patience: Option<String>,
-    #[arg(long, hide = true)]
-    spread: Option<String>,
 }
 
 impl BenchArgs {
@@ -124,10 +121,8 @@ impl BenchArgs {
     }
 
     async fn run(&self, out: &mut dyn Write) -> Result<Exit> {
-        warn_if_obsolete("--patience", self.patience.is_some());
-        warn_if_obsolete("--spread", self.spread.is_some());
         let client = self.target.client()?;
-        let status = client.status().await?;
+        let status = cluster_version::status(&client).await?;
         let name = self.target.keyspace.name();
         if status
             .keyspaces

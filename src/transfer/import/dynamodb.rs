@@ -1,5 +1,7 @@
 //! Opens the files of an import with `--table`, and finds their format.
 
+use std::path::Path;
+
 use indicatif::ProgressBar;
 use sterna_command::{CommandError, Result};
 
@@ -43,12 +45,8 @@ pub(super) fn locate(files: &[DataFile], line: u64) -> (Option<String>, u64) {
 }
 
 fn open(file: &DataFile, layout: &Layout, key: &str, bar: &ProgressBar) -> Result<Source> {
-    let input = Input::open(&file.path)?.decompressed(bar)?;
-    let head = input
-        .head
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(&input.head)
-        .trim_ascii_start();
+    let input = open_text(&file.path, bar)?;
+    let head = input.head.trim_ascii_start();
     if ION_STARTS.iter().any(|start| head.starts_with(start)) {
         return Err(CommandError::usage(format!(
             "{} is in Amazon Ion, which Sterna does not read: export the table again, with --export-format DYNAMODB_JSON",
@@ -71,8 +69,13 @@ fn open(file: &DataFile, layout: &Layout, key: &str, bar: &ProgressBar) -> Resul
         key.clone_into(&mut layout.key);
     }
 
-    Source::open_with(input, layout, &ProgressBar::hidden(), |path| {
+    Source::open_decoded(input, layout, |path| {
         bar.reset();
-        Input::open(path)?.decompressed(bar)
+        open_text(path, bar)
     })
+}
+
+fn open_text<'a>(path: &'a Path, bar: &ProgressBar) -> Result<Input<'a>> {
+    let input = Input::open(path)?.decompressed(bar)?;
+    input.decoded(&ProgressBar::hidden())
 }

@@ -36,25 +36,12 @@ pub(super) fn not_utf8(path: &Path, format: Format) -> String {
     format!("not UTF-8: if the file is from Windows in a western language, {how}")
 }
 
-/// Refuses files whose first bytes show that they are not UTF-8 text.
+/// Refuses files whose first bytes show that they are no text.
 pub(super) fn refuse_binary(path: &Path, head: &[u8]) -> Result<(), String> {
     // The format of `a.csv.gz` is that of `a.csv`.
     let formats = [path.with_extension(""), path.to_owned()];
     let format = formats.iter().find_map(|path| Format::of(None, path).ok());
     let ending = format.map_or("txt", Format::ending);
-    let utf16 = |read: fn([u8; 2]) -> u16, encoding: &str| {
-        let (units, _) = head.as_chunks::<2>();
-        let units = char::decode_utf16(units.iter().map(|unit| read(*unit)));
-        let text: String = units.map(|found| found.unwrap_or(' ')).collect();
-        let (ending, options) = match format_option(text.trim_start_matches('\u{feff}')) {
-            "--format ndjson" => ("ndjson", "--format ndjson"),
-            // Excel's "Unicode text" has quotes.
-            "--format tsv" => ("csv", "--format csv --delimiter tab"),
-            options => ("csv", options),
-        };
-        let command = format!("iconv -f {encoding} -t UTF-8");
-        format!("is UTF-16: {}", convert(path, &command, ending, options))
-    };
     let compressed = |how: &str, command: &str| {
         format!(
             "is compressed with {how}: {}",
@@ -69,14 +56,11 @@ pub(super) fn refuse_binary(path: &Path, head: &[u8]) -> Result<(), String> {
         [b'P', b'K', 3, 4, ..] => {
             "is a ZIP archive or an Excel workbook: unpack it, or save the sheet as CSV".to_owned()
         }
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            let how = convert(path, "iconv -f UTF-32 -t UTF-8", ending, "");
-            format!("is UTF-32: {how}")
+        // With --columns, nothing else would keep these from becoming keys and values.
+        [0, ..] | [_, 0, ..] => {
+            "has zero bytes, as UTF-32 has, or UTF-16 without a byte order mark: save it as UTF-8"
+                .to_owned()
         }
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes, "UTF-16"),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes, "UTF-16"),
-        [first, 0, ..] if *first > 0 => utf16(u16::from_le_bytes, "UTF-16LE"),
-        [0, second, ..] if *second > 0 => utf16(u16::from_be_bytes, "UTF-16BE"),
         _ => return Ok(()),
     })
 }
@@ -275,18 +259,4 @@ pub(super) fn shell_word(path: &str) -> String {
         return path.to_owned();
     }
     format!("'{}'", path.replace('\'', r"'\''"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn json_in_utf16_stays_json() {
-        for text in ["{\"id\":1}", "\u{feff}{\"id\":1}"] {
-            let head = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
-            let hint = refuse_binary(Path::new("a.json"), &head).unwrap_err();
-            assert!(hint.ends_with("--format ndjson"), "{hint}");
-        }
-    }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 use indicatif::ProgressBar;
 use sterna_command::{CommandError, Result};
-use sterna_wire::rdb;
+use sterna_wire::{rdb, text};
 
 use super::hints::{refuse_binary, shell_word};
 use super::layout::Text;
@@ -80,6 +80,13 @@ impl<'a> Input<'a> {
             whole = Box::new(MultiGzDecoder::new(whole));
         }
         Self::of(self.path, self.name, whole)
+    }
+
+    /// Converts text to UTF-8 without a byte order mark, while it is read. The bar counts the bytes before that.
+    pub(super) fn decoded(self, bar: &ProgressBar) -> Result<Self> {
+        let whole = bar.wrap_read(Cursor::new(self.head).chain(self.rest));
+        let decoded = text::stream(whole).map_err(CommandError::file("read", self.path))?;
+        Self::of(self.path, self.name, decoded)
     }
 
     /// Whether this is a file of Redis, by its name or its first bytes. It may be compressed with gzip.

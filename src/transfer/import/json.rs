@@ -161,7 +161,6 @@ fn check_first_value(begin: &str, layout: &Layout) -> Result<(), String> {
 
 /// Whether a file begins with an object that has not ended yet.
 pub(super) fn is_truncated(begin: &[u8]) -> bool {
-    let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
     let mut values = serde_json::Deserializer::from_slice(begin).into_iter::<IgnoredAny>();
     let first = values.next();
     begin.trim_ascii_start().first() == Some(&b'{')
@@ -254,6 +253,7 @@ impl JsonReader {
             let has_more = !self.reader.fill_buf()?.is_empty();
             let text = String::from_utf8_lossy(&self.text);
             let is_utf8 = matches!(text, Cow::Borrowed(_));
+            // Files that were joined have their byte order marks inside.
             let text = text.trim_start_matches('\u{feff}').trim_ascii();
             if has_more && let Some(reason) = self.form.hides_next_record(text) {
                 self.is_lost = true;

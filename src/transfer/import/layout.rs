@@ -53,10 +53,6 @@ pub(super) struct Layout {
     /// With --table and CSV: how numbers are written [default: point, but 1.234 is refused between semicolons]
     #[arg(long, requires = "table", value_enum)]
     pub(super) decimal: Option<Decimal>,
-    /// Whether repeated headers are records, as in an import that release 0.4.0 has begun.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub(super) keeps_headers: bool,
 }
 
 /// The decimal separator of a file.

@@ -1,10 +1,10 @@
 //! Finds the data files of an export from DynamoDB to S3, by its manifests.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 
 const FILES: &str = "manifest-files.json";
@@ -89,9 +89,9 @@ pub(super) fn data_files(path: &Path) -> Result<Vec<DataFile>> {
 
 /// Reads a sequence of JSON objects.
 fn read<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
-    let objects = fs::read_to_string(path).and_then(|text| {
-        let objects = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
-        Ok(objects.into_iter().collect::<Result<_, _>>()?)
-    });
-    objects.map_err(CommandError::file("read", path))
+    let text = read_text(path)?;
+    let objects = serde_json::Deserializer::from_str(&text).into_iter();
+
+    let objects: Result<_, _> = objects.collect();
+    objects.map_err(|error| CommandError::file("read", path)(error.into()))
 }

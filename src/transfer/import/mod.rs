@@ -40,6 +40,7 @@ use serde_json::json;
 use sterna_client::Client;
 use sterna_client::internal::keyspace_path;
 use sterna_command::backoff::interrupted;
+use sterna_command::cluster_version;
 use sterna_command::merge_policy::policy_of;
 use sterna_command::options::{KeyspaceArgs, duration};
 use sterna_command::table::scaled;
@@ -53,7 +54,7 @@ use tokio::time::Instant;
 use crate::checkpoint::{is_regular_file, open_at, with_suffix};
 use crate::confined::check_is_inside;
 use crate::eviction_check::EvictionCheck;
-use crate::feed::{Feed, START, check_feed_version, find_keyspace, nearest, request_timeout};
+use crate::feed::{Feed, START, find_keyspace, nearest, request_timeout};
 use crate::migrate::{EndpointArgs, MigrateArgs, Target};
 use crate::sender::{RecordError, Row, Sender};
 use crate::tables::has_tables;
@@ -73,8 +74,8 @@ const ONLY_REDIS: &str = "--check, --partial, --flush, --source-ca and --source-
 
 /// Write the records of a file, or the data of Redis, to a keyspace.
 ///
-/// Reads NDJSON, JSON arrays, CSV (RFC 4180) or TSV (tabs, no quotes). One column is the key. The value is another column,
-/// or the whole record as JSON. If several records have the same key, the last one wins.
+/// Reads NDJSON, JSON arrays, CSV (RFC 4180) or TSV (tabs, no quotes), in UTF-8 or in UTF-16 with a byte order mark. One column is
+/// the key. The value is another column, or the whole record as JSON. If several records have the same key, the last one wins.
 ///
 /// Without --key, it reads what `sterna export --all` wrote: data of all types, which becomes as it was. Such an import can
 /// be repeated.
@@ -223,7 +224,7 @@ impl ImportArgs {
         let bar = progress_bar([self.file.as_path()]);
         let client = self.target.client()?;
         // A problem with the file is reported first.
-        let status = client.status().await;
+        let status = cluster_version::status(&client).await;
         let (source, definitions) = match &status {
             Ok(status) if has_tables(status, self.target.keyspace.name()) => {
                 table_records::open(input, &self.layout, &bar)?
@@ -252,7 +253,7 @@ impl ImportArgs {
         let data_files = manifest::data_files(&self.file)?;
         let bar = progress_bar(data_files.iter().map(|file| file.path.as_path()));
         let client = self.target.client()?;
-        let status = client.status().await?;
+        let status = cluster_version::status(&client).await?;
         let keyspace = self.target.keyspace.name();
         if !has_tables(&status, keyspace) {
             return Err(CommandError::usage(format!(
@@ -261,13 +262,7 @@ impl ImportArgs {
         }
         let sender = self.sender(&client, &status)?;
         let table = TargetTable::find(&sender.client, keyspace, table).await?;
-
-        // The progress is a number of records, so an import must go on counting them as it began.
-        let layout = Layout {
-            keeps_headers: !self.progress(&self.job(&bar))?.skips_headers,
-            ..self.layout.clone()
-        };
-        let source = dynamodb::source(table, data_files.clone(), &layout, &bar)?;
+        let source = dynamodb::source(table, data_files.clone(), &self.layout, &bar)?;
 
         let tracker = Tracker {
             data_files,
@@ -283,7 +278,6 @@ impl ImportArgs {
             // Large values may take longer than the node's default. To write them again would make the cluster slower still.
             client: client.or_timeout(request_timeout(self.patience)),
             path: if self.layout.has_change_records() {
-                check_feed_version(status)?;
                 keyspace_path("changes", name)
             } else {
                 keyspace_path("batch", name) + "/put"
@@ -420,12 +414,22 @@ impl ImportArgs {
 
     /// The progress of the import to resume, or of a new one.
     fn progress(&self, job: &Job) -> Result<Progress> {
-        let found = checkpoint::resume(&self.checkpoint_path(), &self.file, self.resume, job)?;
+        let found: Option<Progress> =
+            checkpoint::resume(&self.checkpoint_path(), &self.file, self.resume, job)?;
 
-        Ok(found.unwrap_or(Progress {
-            skips_headers: true,
-            ..Progress::default()
-        }))
+        match found {
+            Some(progress) if self.layout.table.is_some() && !progress.skips_headers => {
+                Err(CommandError::usage(
+                    "nothing was written: release 0.4.0 or an earlier one has begun this import, and counted its records otherwise: \
+                     start again without --resume",
+                ))
+            }
+            Some(progress) => Ok(progress),
+            None => Ok(Progress {
+                skips_headers: true,
+                ..Progress::default()
+            }),
+        }
     }
 
     /// Loads the progress, and creates the files beside the input.

@@ -19,7 +19,6 @@ use crate::format::{Fields, Format};
 
 /// Bytes that are read ahead to see the first JSON object whole. A longer one is no record, but has a list of them.
 const OBJECT_BYTES_MAX: usize = 64 << 20;
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
@@ -49,36 +48,40 @@ enum Records {
 impl Source {
     /// Checks that the input has the expected format.
     pub(super) fn open(input: Input<'_>, layout: Layout, bar: &ProgressBar) -> Result<Self> {
-        Self::open_with(input, layout, bar, Input::open)
+        Self::open_decoded(input.decoded(bar)?, layout, |path| {
+            bar.reset();
+            Input::open(path)?.decoded(bar)
+        })
     }
 
-    /// Like [`Source::open`]. `reopen` begins the input again, for a second pass.
-    pub(super) fn open_with<'a>(
+    /// Like [`Source::open`], for an input that is [decoded](Input::decoded). `reopen` begins it again, for a second pass.
+    pub(super) fn open_decoded<'a>(
         input: Input<'a>,
         layout: Layout,
-        bar: &ProgressBar,
         reopen: impl FnOnce(&'a Path) -> Result<Input<'a>>,
     ) -> Result<Self> {
         let path = input.path;
-        let source = Self::start(input, layout.clone(), bar)?;
+        let source = Self::start(input, layout.clone())?;
         let is_table = matches!(source.records, Records::Table(_));
         if !is_table || layout.escapes.is_some() || !is_regular_file(path) {
             return Ok(source);
         }
-        // Refuse ambiguous backslashes before anything is written.
+        // Refuse ambiguous backslashes and invalid UTF-16 before anything is written.
         let mut ahead = source;
         loop {
             match ahead.next() {
                 Ok(Some(_)) => {}
-                Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                Err(error)
+                    if [ErrorKind::InvalidInput, ErrorKind::InvalidData]
+                        .contains(&error.kind()) =>
+                {
                     let name = shell_word(&path.to_string_lossy());
                     return Err(CommandError::usage(format!("{name}: {error}")));
                 }
                 Ok(None) | Err(_) => break,
             }
         }
-        bar.reset();
-        Self::start(reopen(path)?, layout, bar)
+        Self::start(reopen(path)?, layout)
     }
 
     /// The reader, if the file is CSV or TSV.
@@ -103,7 +106,7 @@ impl Source {
         }
     }
 
-    fn start(input: Input<'_>, mut layout: Layout, bar: &ProgressBar) -> Result<Self> {
+    fn start(input: Input<'_>, mut layout: Layout) -> Result<Self> {
         input.refuse_binary()?;
         let Input {
             path,
@@ -119,8 +122,7 @@ impl Source {
             }
         }
         let wrong = |reason| CommandError::usage(format!("{name} {reason}"));
-        let mark = BYTE_ORDER_MARK.to_string();
-        let mut text = head.strip_prefix(mark.as_bytes()).unwrap_or(&head);
+        let mut text = head.as_slice();
         let (mut line, mut separator) = (1, None);
         if let Some((found, rest)) = separator_line(text) {
             (text, line, separator) = (rest, 2, Some(found));
@@ -159,7 +161,7 @@ impl Source {
             "key".clone_into(&mut layout.key);
         }
         layout.delimiter = layout.delimiter.or(separator);
-        let file: Text = Box::new(bar.wrap_read(Cursor::new(text.to_vec()).chain(file)));
+        let file: Text = Box::new(Cursor::new(text.to_vec()).chain(file));
         let mut notes = Notes::default();
         let records = match format {
             Format::Ndjson => {
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_skipped_and_other_encodings_are_named() {
+    fn a_byte_order_mark_selects_the_encoding_and_other_encodings_are_refused() {
         for case in [
             "ndjson id => {\"id\":\"1\"}",
             "csv id => id\n1",
@@ -360,15 +362,17 @@ mod tests {
                 read(options, marked.as_bytes()),
                 read(options, text.as_bytes())
             );
-            for text in [text, &marked] {
-                for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                    let utf16: Vec<u8> = text.encode_utf16().flat_map(order).collect();
-                    check(
-                        options,
-                        &utf16,
-                        &["! FILE is UTF-16: type `iconv -f UTF-16"],
-                    );
-                }
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(order));
+                assert_eq!(
+                    read(options, &utf16(&marked)),
+                    read(options, text.as_bytes())
+                );
+                check(options, &utf16(text), &["! FILE has zero bytes"]);
+            }
+            for order in [u32::to_le_bytes, u32::to_be_bytes] {
+                let utf32 = Vec::from_iter(marked.chars().map(u32::from).flat_map(order));
+                check(options, &utf32, &["! FILE has zero bytes"]);
             }
         }
         check(
@@ -382,6 +386,18 @@ mod tests {
             b"\x1f\x8b\x08\0",
             &["! FILE is compressed with gzip: type `gzip -dc FILE"],
         );
+    }
+
+    #[test]
+    fn invalid_utf16_is_refused_with_its_line_before_any_record() {
+        for (count, wanted) in [
+            (1, "! read FILE: line 3 is not UTF-16LE"),
+            (50_000, "! FILE: line 50002 is not UTF-16LE"),
+        ] {
+            let mut bytes = sterna_test_fake::utf16(&format!("id,v\n{}", "1,a\n".repeat(count)));
+            bytes.extend(b"\x00\xd8,\x00");
+            check("csv id v", &bytes, &[wanted]);
+        }
     }
 
     #[test]

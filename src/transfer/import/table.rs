@@ -287,7 +287,7 @@ impl Table {
             let content = match fault {
                 Some(fault) => Err(fault),
                 None if is_end || self.record.iter().all(is_blank) => continue,
-                None if layout.table.is_some() && !layout.keeps_headers && self.is_header() => {
+                None if layout.table.is_some() && self.is_header() => {
                     let first = self.repeated_header.get_or_insert(line);
                     notes.add(&format!("line {first} repeats the names of the columns. All such lines were left out"));
                     continue;

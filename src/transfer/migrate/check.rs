@@ -18,9 +18,6 @@ const ENTRY_FIELDS_MAX: usize = 262_144 - 3;
 const GROUP_NAME_BYTES_MAX: usize = 4_000;
 /// An upper bound on the size of a write beyond its key and element.
 const WRITE_OVERHEAD_BYTES: usize = 256;
-/// What becomes of a hash with deadlines below cluster version 9.
-pub(super) const FIELD_DEADLINES_LOST: &str =
-    "changes: its fields have times of expiry, which need `sterna upgrade finish`";
 
 #[derive(Default)]
 pub(super) struct CheckResult {
@@ -80,7 +77,6 @@ struct KeyCheck {
     memory: usize,
     /// Why the key cannot be imported.
     refusal: Option<String>,
-    loses_deadlines: bool,
 }
 
 impl KeyCheck {
@@ -119,7 +115,6 @@ impl KeyCheck {
             Element::Scored(..) => (bytes, 192),
             Element::Field(name, value) => (name.len().max(value.len()), 96),
             Element::ExpiringField(name, value, _) => {
-                self.loses_deadlines = !target.has_field_deadlines;
                 (name.len().max(value.len()), name.len() + 224)
             }
             Element::Entry(_, fields) if fields.len() > ENTRY_FIELDS_MAX => {
@@ -157,12 +152,10 @@ impl KeyCheck {
     }
 
     fn finding(&self) -> Option<String> {
-        let finding = match &self.refusal {
-            Some(reason) => format!("does not fit: {reason}"),
-            None if self.loses_deadlines => FIELD_DEADLINES_LOST.to_owned(),
-            None => return None,
-        };
+        let reason = self.refusal.as_ref()?;
         let (name, database) = (quoted(&self.key.name), self.key.database);
-        Some(format!("key {name} in database {database} {finding}"))
+        Some(format!(
+            "key {name} in database {database} does not fit: {reason}"
+        ))
     }
 }

@@ -52,7 +52,6 @@ pub(crate) async fn export(
         database: 0,
         keys: 0,
         has_streams: false,
-        may_fields_expire: target.has_field_deadlines,
         has_expiring_fields: false,
     };
     let written = tokio::select! {
@@ -68,7 +67,6 @@ pub(crate) async fn export(
     Ok((exporter.keys, Exit::success_if(warnings.is_empty())))
 }
 
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Exporter<'a> {
     client: TargetClient<'a>,
     file: File,
@@ -78,8 +76,6 @@ struct Exporter<'a> {
     database: u64,
     keys: u64,
     has_streams: bool,
-    /// See [`Target::has_field_deadlines`].
-    may_fields_expire: bool,
     has_expiring_fields: bool,
 }
 
@@ -263,7 +259,7 @@ impl Exporter<'_> {
     }
 
     async fn has_field_deadlines(&mut self, key: &Bytes) -> Result<bool> {
-        let mut cursor = self.may_fields_expire.then(|| text(0));
+        let mut cursor = Some(text(0));
         let mut size = PAGE_ELEMENTS;
         while let Some(fields) = self.next_fields(key, &mut cursor, &mut size).await? {
             if fields.iter().any(|(_, _, deadline)| deadline.is_some()) {

@@ -233,7 +233,6 @@ async fn write_all(
 type QueuedCommand = (u64, Vec<Bytes>);
 
 /// Parses the replication stream, and tracks its state: the selected database, an open transaction, and deadlines.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct WriteStream {
     unread: Bytes,
     /// The offset of `unread`.
@@ -246,7 +245,6 @@ pub(super) struct WriteStream {
     has_slots: bool,
     /// Whether other shards write to the same keyspace.
     pub(super) has_siblings: bool,
-    pub(super) has_field_deadlines: bool,
     writes: u64,
     heartbeats: Heartbeats,
     pub(super) losses: u64,
@@ -262,7 +260,6 @@ impl WriteStream {
             deadlines,
             has_slots,
             has_siblings: false,
-            has_field_deadlines: false,
             writes: 0,
             heartbeats: Heartbeats::default(),
             losses: 0,
@@ -318,7 +315,6 @@ impl WriteStream {
                     deadlines: &mut self.deadlines,
                     database: self.database,
                     now_ms: now_ms(),
-                    has_field_deadlines: self.has_field_deadlines,
                 };
                 let translation = translator.translate(name, arguments);
                 losses.extend(translation.loss);

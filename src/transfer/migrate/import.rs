@@ -218,7 +218,6 @@ impl Import<'_> {
             let has_slots = self.target.has_slots();
             let mut stream = WriteStream::new(link.applied.get(), database, deadlines, has_slots);
             stream.has_siblings = has_siblings;
-            stream.has_field_deadlines = self.target.has_field_deadlines;
             let mut follower = Follower {
                 link,
                 client: self.target.client(),
@@ -274,7 +273,7 @@ impl Import<'_> {
     }
 
     /// Fails if the check forbids the import. Otherwise empties the keyspace, if the user has asked for that, and returns its id.
-    async fn prepare(&self, report: &Report) -> Result<Option<u32>> {
+    async fn prepare(&self, report: &Report) -> Result<u32> {
         if report.errors > 0 && !self.args.partial {
             return Err(CommandError::Negative(format!(
                 "{} problems, so nothing was written. Solve them in the source, or accept them with --partial",
@@ -294,9 +293,9 @@ impl Import<'_> {
     }
 
     /// Fails if the keyspace no longer has this id. A connection that was opened again may have led to a new one with its name.
-    async fn confirm_keyspace(&self, id: Option<u32>) -> Result<()> {
+    async fn confirm_keyspace(&self, id: u32) -> Result<()> {
         let now = self.target.client().keyspace_id().await?;
-        if id.zip(now).is_some_and(|(id, now)| id != now) {
+        if now != id {
             return Err(CommandError::Stopped(format!(
                 "the keyspace `{}` was dropped during the import: repeat it with --flush",
                 self.target.keyspace.name

@@ -77,7 +77,6 @@ pub(super) async fn load(
     let mut distributor = Distributor {
         queues: Queues(queues),
         evicts: target.keyspace.evicts == Some(Evicts::All),
-        has_field_deadlines: target.has_field_deadlines,
         rejected,
         number: 0,
         current: None,
@@ -111,7 +110,6 @@ struct Distributor {
     queues: Queues,
     /// Whether the target may evict a key before it has its deadline.
     evicts: bool,
-    has_field_deadlines: bool,
     rejected: BTreeSet<u64>,
     /// The index of the next key in the snapshot.
     number: u64,
@@ -180,9 +178,6 @@ impl Distributor {
         if self.loaded.deadlines.is_none() && at <= now_ms() {
             current.has_expired_fields = true;
             return;
-        }
-        if !self.has_field_deadlines {
-            return self.add(Element::Field(name, value));
         }
 
         if let Some(deadlines) = &mut self.loaded.deadlines {

@@ -16,6 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sterna_client::Credentials;
 use sterna_client::internal::redis::{Connection, error_of};
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 use sterna_core::evaluation::Reply;
 
@@ -51,7 +52,8 @@ impl SourceTlsArgs {
         let unreadable = |flag: &str, path: &Path, why: &dyn std::fmt::Display| {
             CommandError::usage(format!("{flag} {}: {why}", path.display()))
         };
-        let chain = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+        let chain =
+            CertificateDer::pem_slice_iter(read_text(path)?.as_bytes()).collect::<Result<_, _>>();
         let chain: Vec<_> = chain.map_err(|why| unreadable("--source-cert", path, &why))?;
         if chain.is_empty() {
             return Err(unreadable(
@@ -62,7 +64,7 @@ impl SourceTlsArgs {
         }
         let beside = path.with_extension("key");
         let path = self.source_key.as_ref().unwrap_or(&beside);
-        let key = PrivateKeyDer::from_pem_file(path);
+        let key = PrivateKeyDer::from_pem_slice(read_text(path)?.as_bytes());
         let key = key.map_err(|why| unreadable("--source-key", path, &why))?;
         let key = config.crypto_provider().key_provider.load_private_key(key);
         let key = key.map_err(|why| unreadable("--source-key", path, &why))?;

@@ -12,8 +12,7 @@ use sterna_client::Client;
 use sterna_client::internal::redis::{Connection, SILENCE_MAX, encode, error_of};
 use sterna_command::merge_policy::policy_of;
 use sterna_command::options::KeyspaceName;
-use sterna_command::{CommandError, Result};
-use sterna_core::Feature;
+use sterna_command::{CommandError, Result, cluster_version};
 use sterna_core::evaluation::Reply;
 use sterna_placement::MergePolicy;
 use sterna_wire::json::{KeyspaceEntry, Limits, Status};
@@ -58,8 +57,6 @@ pub(crate) struct Target {
     pub(super) limits: Limits,
     /// The key prefix to which the token is restricted.
     pub(super) prefix: String,
-    /// Whether the cluster version lets the fields of hashes expire.
-    pub(super) has_field_deadlines: bool,
     addresses: Vec<String>,
     /// Whether the user has chosen the address.
     is_named: bool,
@@ -117,17 +114,7 @@ impl Target {
     ) -> Result<Self> {
         // At the Redis endpoint the token counts, so its rights are the ones to ask for.
         let client = &client.preferring_token()?;
-        let status = client.status().await?;
-        if let Some(cluster_version) = status
-            .level
-            .filter(|it| !Feature::ConsumerGroups.is_in(*it))
-        {
-            return Err(CommandError::usage(format!(
-                "data of Redis needs cluster version {}, but the cluster version is {cluster_version}. If all nodes run this release, type \
-                 `sterna upgrade finish`",
-                Feature::ConsumerGroups.cluster_version()
-            )));
-        }
+        let status = cluster_version::status(client).await?;
         let rights: Rights = client.get_json("/v1/access").await?.body;
         let access = client.access();
         let mut keyspaces = status.keyspaces.iter();
@@ -174,9 +161,6 @@ impl Target {
         Ok(Self {
             keyspace: keyspace.clone(),
             limits: status.limits,
-            has_field_deadlines: status
-                .level
-                .is_some_and(|it| Feature::FieldDeadlines.is_in(it)),
             prefix: rights.prefix.clone().unwrap_or_default(),
             addresses: match &endpoint.redis_endpoint {
                 Some(address) => vec![address.clone()],
@@ -404,12 +388,15 @@ impl TargetClient<'_> {
         Ok(keys.to_vec())
     }
 
-    /// An id that changes when the keyspace is dropped. Earlier releases do not tell it.
-    pub(super) async fn keyspace_id(&mut self) -> Result<Option<u32>> {
-        self.server_info("sterna_keyspace_id:").await
+    /// An id that changes when the keyspace is dropped.
+    pub(super) async fn keyspace_id(&mut self) -> Result<u32> {
+        let id = self.server_info("sterna_keyspace_id:").await?;
+        id.ok_or_else(|| {
+            CommandError::usage("the Redis endpoint is not one of Sterna: check --redis-endpoint")
+        })
     }
 
-    /// The keyspace's present number of partitions. Earlier releases do not tell it.
+    /// The keyspace's present number of partitions. Nodes of 0.6.0 do not tell it.
     pub(super) async fn partition_count(&mut self) -> Result<Option<u32>> {
         self.server_info("sterna_partitions:").await
     }

@@ -7,7 +7,6 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_wire::rdb::{Element, quoted, read_payload, set_expiring_field};
 
-use super::check::FIELD_DEADLINES_LOST;
 use super::deadlines::Deadlines;
 use super::{DATABASES, parse, text};
 
@@ -23,7 +22,6 @@ pub(super) struct Translator<'a> {
     pub(super) deadlines: &'a mut Deadlines,
     pub(super) database: u64,
     pub(super) now_ms: u64,
-    pub(super) has_field_deadlines: bool,
 }
 
 impl Translator<'_> {
@@ -36,10 +34,8 @@ impl Translator<'_> {
         };
         let of_key =
             |key: &Bytes, what: &str| format!("key {} in database {database} {what}", quoted(key));
-        let field_expiry = |key| of_key(key, FIELD_DEADLINES_LOST);
         let commands = match (name, arguments) {
             (b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT", _) => Vec::new(),
-            (b"HPERSIST", _) if !self.has_field_deadlines => Vec::new(),
             (b"FUNCTION", _) => {
                 return lost(
                     "the source has changed its functions, and Sterna has none".to_owned(),
@@ -52,16 +48,6 @@ impl Translator<'_> {
                 ));
             }
             (b"FLUSHDB", _) if database >= DATABASES => Vec::new(),
-            (b"HPEXPIREAT", [key, ..]) if !self.has_field_deadlines => {
-                return lost(field_expiry(key));
-            }
-            (b"HSETEX", [key, rest @ ..]) if !self.has_field_deadlines => {
-                let (options, fields) = split_fields(rest, 2).unwrap_or_default();
-                return Translation {
-                    commands: vec![[&["HSET".into(), key.clone()], fields].concat()],
-                    loss: self.expiry(&options).map(|_| field_expiry(key)),
-                };
-            }
             (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
                 self.restore(key, time, payload, options)
             }
@@ -141,9 +127,7 @@ impl Translator<'_> {
 
         // The payload has the true deadlines of fields, so those that are postponed are written again. `RESTORE` reports any damage.
         drop(read_payload(payload, &mut |element| {
-            if let Element::ExpiringField(name, value, in_source) = element
-                && self.has_field_deadlines
-            {
+            if let Element::ExpiringField(name, value, in_source) = element {
                 let in_sterna = self.field_deadline(key, [&name], in_source);
                 if in_sterna != in_source {
                     commands.push(set_expiring_field(key, name, value, in_sterna));

@@ -61,9 +61,8 @@ async fn a_dropped_table_comes_back_with_its_index_and_expiry() {
     until("the item has expired", &is_restored).await;
 }
 
-/// The program of 0.4.0 drops the tables that a backup lacks with a plain `DeleteTable`, in whichever region it restores.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_restore_drops_a_whole_table_in_a_region_that_was_added() {
+async fn only_the_parameter_drops_a_whole_table_in_a_region_that_was_added() {
     let text = topology("replicas", &[("us", 1), ("eu", 1)]) + TABLES_KEYSPACE;
     let cluster = ProcessCluster::launch(&text).await;
     let replicas_in_eu = |table| {
@@ -71,13 +70,12 @@ async fn an_earlier_restore_drops_a_whole_table_in_a_region_that_was_added() {
         reply.json()["Table"]["Replicas"].take()
     };
 
-    let earlier_restore = "content-type: application/json";
+    let plain = "content-type: application/json";
     let unsigned_sdk = "content-type: application/x-amz-json-1.0";
-    let curl = "content-type: application/json\nuser-agent: curl/8";
     for (table, headers, is_kept) in [
-        ("by_restore", earlier_restore, false),
+        ("by_restore", plain, false),
         ("by_sdk", unsigned_sdk, true),
-        ("by_curl", curl, true),
+        ("by_plain_json", plain, true),
     ] {
         cluster.create_table("us-1", "tables", table).await;
         let updates = json!([{"Create": {"RegionName": "eu"}}]);
@@ -90,7 +88,12 @@ async fn an_earlier_restore_drops_a_whole_table_in_a_region_that_was_added() {
 
         let head = format!("{}\n{headers}", call_head("tables", "DeleteTable"));
         let name = json!({"TableName": table});
-        cluster.http("eu-1", &head, &name.to_string()).success();
+        let request = if is_kept {
+            name.clone()
+        } else {
+            json!({"TableName": table, "SternaAllRegions": true})
+        };
+        cluster.http("eu-1", &head, &request.to_string()).success();
 
         let scan = cluster.call_tables("us-1", "Scan", &name);
         assert_eq!(scan.status == 200, is_kept, "{table}: {}", scan.json());

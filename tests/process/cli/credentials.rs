@@ -227,7 +227,7 @@ async fn a_token_that_is_used_in_another_region_is_listed_and_warned_of() {
 
     cluster.kill(&["eu-1"]);
     let listed = cluster.expect(1, "us-1", "token list --last-used");
-    assert_has(&listed, &["note: uses before", "earlier release: eu-1"]);
+    assert_has(&listed, &["note: uses before", "do not answer: eu-1"]);
     assert_eq!(last_uses(&listed), [false, false], "{listed}");
 }
 

@@ -1,8 +1,12 @@
 //! `sterna import --table` with the kinds of files that AWS's tools and tutorials have.
 
-use serde_json::{Value, json};
+use std::fs::File;
+use std::process::Command;
 
-use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, topology};
+use serde_json::{Value, json};
+use sterna_test_fake::utf16;
+
+use crate::harness::{ProcessCluster, TABLES_KEYSPACE, assert_has, printed_by, topology};
 
 fn item(id: &str) -> Value {
     json!({"id": {"S": id}})
@@ -72,6 +76,16 @@ async fn an_import_resumes_within_a_file_of_requests() {
     let progress = json!({"records": 2, "written": 2, "replaced": 0, "errors": 0, "errors_bytes": 0,
         "skips_headers": true});
     cluster.write("shop.json", text);
+
+    let mut uncounted = progress.clone();
+    uncounted.as_object_mut().unwrap().remove("skips_headers");
+    cluster.write(
+        "shop.json.sterna-import",
+        json!([job, uncounted]).to_string(),
+    );
+    let refusal = cluster.expect(2, "us-1", "import shop.json --table orders --resume");
+    assert_has(&refusal, &["0.4.0", "without --resume"]);
+
     cluster.write(
         "shop.json.sterna-import",
         json!([job, progress]).to_string(),
@@ -80,4 +94,40 @@ async fn an_import_resumes_within_a_file_of_requests() {
     let printed = cluster.succeed("us-1", "import shop.json --table orders --resume");
     assert_has(&printed, &["3 records written"]);
     assert_eq!(items(&cluster), [item("c")]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn utf16_is_read_from_compressed_files_and_from_pipes() {
+    let cluster = launch("utf16").await;
+    cluster.write("items.csv", utf16("id\r\nZürich\r\n"));
+    let gzip = Command::new("gzip").arg(cluster.path("items.csv")).status();
+    assert!(gzip.unwrap().success());
+
+    cluster.succeed("us-1", "import items.csv.gz --table orders");
+    assert_eq!(items(&cluster), [item("Zürich")]);
+
+    // Change records of tables are read twice, from a copy of the pipe.
+    cluster.succeed("us-1", "export all.ndjson --all -k tables");
+    let records = cluster.read("all.ndjson");
+    let key = json!({"TableName": "orders", "Key": item("Zürich")});
+    cluster.call_tables("us-1", "DeleteItem", &key);
+    assert!(items(&cluster).is_empty());
+
+    let import = |bytes: Vec<u8>, line: &str| {
+        cluster.write("input", bytes);
+        let mut command = cluster.command("us-1", line);
+        let output = command
+            .stdin(File::open(cluster.path("input")).unwrap())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", printed_by(&output));
+    };
+    import(utf16(&records), "import - --format ndjson -k tables");
+    import(utf16("{\"id\":\"東京\"}\r\n"), "import - --table orders");
+    assert_eq!(items(&cluster), [item("Zürich"), item("東京")]);
+
+    // A value is no text.
+    cluster.write("value", utf16("a"));
+    cluster.succeed("us-1", "put k --file value");
+    assert_eq!(cluster.run("us-1", "get k").stdout, utf16("a"));
 }

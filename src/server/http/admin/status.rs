@@ -151,13 +151,13 @@ pub(crate) fn status<N: NodeHandle>(api: &Api<N>, visible: &Visible<'_>) -> Resp
     json(&FullStatus {
         hides_keyspaces: visible.hides_keyspaces,
         identified: identified(&api.node, answer),
-        unavailable_strong: Some(view.strong_unavailable as u64),
-        epoch: Some(revision.epoch),
+        unavailable_strong: view.strong_unavailable as u64,
+        epoch: revision.epoch,
         keyspace_options: with_kept_defaults(options, topology),
         first_ids: sterna_placement::first_ids(topology),
         founders: founders.iter().map(|it| format!("{it:016x}")).collect(),
-        is_disk_low: Some(reasons.iter().any(|it| matches!(it, NotReady::Disk(_)))),
-        is_export_only: Some(api.node.warnings().contains_key("export_only")),
+        is_disk_low: reasons.iter().any(|it| matches!(it, NotReady::Disk(_))),
+        is_export_only: api.node.warnings().contains_key("export_only"),
         silent_ms: silences(topology, &stats.peers),
     })
 }

@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::body::Body;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use sterna_core::RegionId;
-use sterna_core::node::METADATA;
 use sterna_placement::membership::Hold;
 use sterna_placement::{ChangeEntry, DroppedKeyspace, Keyspace, Revision, Topology};
 use sterna_wire::json::{GrowthState, TopologyState};
@@ -113,13 +111,6 @@ fn state<'a, N: NodeHandle>(
     revision: &'a Revision,
     progress: Option<ChangeProgress>,
 ) -> TopologyState<&'a [ChangeEntry]> {
-    let (topology, view) = (api.node.topology(), api.node.view());
-    let own_region = topology.region_of(api.node.node());
-    let region = own_region.map_or(RegionId(0), |region| region.id);
-    let keyspaces = topology.keyspaces.iter();
-    let local = keyspaces.filter(|keyspace| keyspace.regions.contains(&region));
-    let partitions = view.settled.partitions.iter();
-    let settled = partitions.filter(|partition| partition.keyspace != METADATA);
     let progress = progress
         .filter(|known| known.epoch == revision.epoch)
         .unwrap_or_default();
@@ -133,14 +124,7 @@ fn state<'a, N: NodeHandle>(
         unfinished: revision.unfinished.len(),
         out: revision.out_names().map(str::to_owned).collect(),
         last_complete: revision.unfinished.first().cloned(),
-        moving: view.moving,
-        is_leaving: local
-            .clone()
-            .any(|keyspace| keyspace.closing.contains(&region)),
-        partitions: local
-            .map(|keyspace| keyspace.partitions(topology.partitions).count())
-            .sum(),
-        settled: settled.map(ToString::to_string).collect(),
+        moving: api.node.view().moving,
         history: &revision.history,
         cluster_version: revision.cluster_version,
         unconfirmed: None,
