@@ -46,7 +46,7 @@ fn rows_of(store: &impl Read, partition: PartitionId) -> Vec<Rows> {
 
 fn chunks_of(source: &Memory) -> Vec<StoreOp> {
     let mut chunks = Vec::new();
-    let mut next = Some(SnapshotCursor::WITH_HEADS);
+    let mut next = Some(SnapshotCursor::default());
 
     while let Some(cursor) = next {
         let items;

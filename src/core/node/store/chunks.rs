@@ -7,7 +7,7 @@ use sterna_consensus::LogIndex;
 
 use super::applier::SnapshotItem;
 use crate::state::{Records, State, estimate_size, layout_spans, spans, with_narrow_bounds};
-use crate::{ColumnFamily, Feature, PartitionId, Pinned, Read, StoreError, Wall};
+use crate::{ColumnFamily, PartitionId, Pinned, Read, StoreError, Wall};
 
 /// The keys of a keyspace from which the sizes of its snapshots are estimated, and the least for one partition.
 const SAMPLE_KEYS: usize = 512;
@@ -42,9 +42,6 @@ pub(super) fn read_chunk(
     let state = State::load(partition, &Records::open(partition, rows)?)?;
     let (store, cursor) = match rest {
         Some(rest) => (Some(rest.store), rest.cursor),
-        None if Feature::HeadsInSnapshots.is_in(state.cluster_version) => {
-            (rows.pin(), SnapshotCursor::WITH_HEADS)
-        }
         None => (rows.pin(), SnapshotCursor::default()),
     };
     let store = store.ok_or_else(|| StoreError::Unreadable("it has no snapshots".to_owned()))?;
@@ -78,26 +75,17 @@ pub(crate) fn snapshot_bytes(
     Ok(sizes.fold(0, u64::saturating_add))
 }
 
-/// The position in a snapshot. The default is the beginning of one that has a plain row for each record.
+/// The position in a snapshot. The default is its beginning.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotCursor {
     /// The number of spans that were read completely.
     spans: usize,
     /// The last name that was read in the next span.
     after: Option<Vec<u8>>,
-    has_heads: bool,
 }
 
-impl SnapshotCursor {
-    /// The beginning of a snapshot that has the rows as they are stored.
-    pub const WITH_HEADS: Self = Self {
-        spans: 0,
-        after: None,
-        has_heads: true,
-    };
-}
-
-/// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. Returns no cursor with the last chunk.
+/// Reads the next chunk of a snapshot: everything that a replica stores, except its Raft log. The rows are as they are stored, so the
+/// receiver need not convert them. Returns no cursor with the last chunk.
 pub fn snapshot_chunk(
     partition: PartitionId,
     partitions: u16,
@@ -108,14 +96,10 @@ pub fn snapshot_chunk(
     let SnapshotCursor {
         spans: spans_done,
         mut after,
-        has_heads,
     } = cursor;
 
-    let plain = Records::open(partition, rows)?;
-    let source = if has_heads { rows } else { &plain };
-
     // The layout comes first, because the scrub and estimates of size read incomplete copies, too.
-    let layout = layout_spans(partition).into_iter().filter(|_| has_heads);
+    let layout = layout_spans(partition).into_iter();
     let all_spans = layout.chain(spans(partition, partitions));
 
     let mut items: Vec<SnapshotItem> = Vec::new();
@@ -132,7 +116,7 @@ pub fn snapshot_chunk(
         // arrives together with the start of the log.
         let items_before = items.len();
         let mut is_full = false;
-        source.range(space, &span, &mut |name, value| {
+        rows.range(space, &span, &mut |name, value| {
             is_full = bytes >= bytes_max;
             if is_full {
                 return ControlFlow::Break(());
@@ -143,7 +127,7 @@ pub fn snapshot_chunk(
             ControlFlow::Continue(())
         })?;
 
-        if has_heads && space == ColumnFamily::Records {
+        if space == ColumnFamily::Records {
             for (_, name, value) in items.iter_mut().skip(items_before) {
                 *value = with_narrow_bounds(name, value, rows)?;
             }
@@ -154,7 +138,6 @@ pub fn snapshot_chunk(
             next = Some(SnapshotCursor {
                 spans: number,
                 after: last.map(|(_, name, _)| name.to_vec()),
-                has_heads,
             });
             break;
         }

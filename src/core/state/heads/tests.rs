@@ -234,7 +234,7 @@ fn a_snapshot_with_heads_does_not_show_the_name_of_a_deleted_field() {
     assert!(stored.iter().any(|(_, row)| shows_name(row)));
 
     let (items, _) =
-        snapshot_chunk(PARTITION, 1, SnapshotCursor::WITH_HEADS, 1 << 20, &rows).unwrap();
+        snapshot_chunk(PARTITION, 1, SnapshotCursor::default(), 1 << 20, &rows).unwrap();
     let mut copy = Memory::default();
     for (space, name, row) in items {
         assert!(!shows_name(&row));

@@ -156,7 +156,7 @@ impl Region {
 
     /// A replica with plain rows, as an earlier release has written them. It has no head rows yet.
     pub(crate) fn replica(&self, sizes: Sizes) -> Self {
-        let start = SnapshotCursor::WITH_HEADS;
+        let start = SnapshotCursor::default();
         let (mut items, _) =
             snapshot_chunk(self.partition, 1, start, usize::MAX, &self.records()).unwrap();
 
