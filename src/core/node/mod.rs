@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::HardState;
 
-use crate::replicate::{RegionMessage, Replicator};
+use crate::replicate::RegionMessage;
 use crate::{Disk, NodeId, PartitionId, RegionId, StoreError, Time};
 
 pub use cluster::{
@@ -160,6 +160,11 @@ impl Node {
         for replica in self.replicas.values_mut() {
             replica.await_all_regions(now);
         }
+    }
+
+    /// The node runs only so that an operator can export its data. Its replicas may never have a majority again.
+    pub fn only_export(&mut self) {
+        self.context.only_exports = true;
     }
 
     /// Processes an event.
@@ -547,10 +552,8 @@ impl Node {
             self.tick_witnessing(clocks);
             self.report_foreign_group(clocks.time);
         }
-        let replicators = self.replicas.values().filter_map(Replica::replicator);
         let unapplied = self.replicas.values().map(Replica::unapplied_bytes);
         self.services.unapplied = unapplied.sum();
-        self.services.unacknowledged = replicators.map(Replicator::unacknowledged).sum();
         let fetching = self.replicas.values().filter_map(Replica::awaited_sender);
         let is_far = |node: &NodeId| !self.context.config.layout.is_near(*node);
         self.services.far_chunks = fetching.filter(is_far).count();
@@ -626,10 +629,8 @@ impl Node {
             }
             Message::Unheard => self.on_unheard(clocks, from),
             Message::Response { id, answer, .. } => self.on_response(clocks, from, id, *answer),
-            Message::Goodbye { last } => self.on_goodbye(clocks, from, None, last),
-            Message::ProcessEnds { process, last } => {
-                self.on_goodbye(clocks, from, Some(process), last);
-            }
+            Message::Goodbye { .. } => self.on_disconnected(clocks, from),
+            Message::ProcessEnds { process, last } => self.on_goodbye(clocks, from, process, last),
             Message::DiskDelay(delay) => {
                 self.context.disk_delays.insert(from, (clocks.time, delay));
             }
@@ -692,9 +693,16 @@ impl Node {
         partition: PartitionId,
         message: sterna_consensus::Message,
     ) {
-        let is_full = self.context.disk_space_for(partition) == DiskSpace::Full;
-        if is_full || self.defers_election(partition, &message.body) {
+        if self.defers_election(partition, &message.body) {
             return;
+        }
+        if self.context.disk_space_for(partition) == DiskSpace::Full {
+            let admitted = self.with_replica(partition, clocks, |replica, step| {
+                replica.admit_on_full_disk(&message.body, step)
+            });
+            if admitted != Some(true) {
+                return;
+            }
         }
         self.add_late_voter(clocks, partition, &message);
 

@@ -262,7 +262,7 @@ impl NodeState {
     /// Sends other nodes the local subscriber counts that they do not know yet.
     fn send_counts(&self, subscriptions: &mut Subscriptions) {
         let layout = self.layout.load();
-        for peer in subscriptions.uninformed(&layout) {
+        for peer in subscriptions.uninformed() {
             let gateway = &mut self.pubsub.gateway().gateway;
             subscriptions.withhold_confined(peer, gateway, &layout);
             while let Some(counts) = subscriptions.next_counts(peer) {

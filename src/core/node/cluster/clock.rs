@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layout::Layout;
-use crate::{Duration, Feature, NodeId, RegionId, Time, Timestamp, Wall};
+use crate::{Duration, NodeId, RegionId, Time, Timestamp, Wall};
 
 /// How often the other nodes of a region learn the time of another region.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
@@ -168,8 +168,7 @@ impl RegionClock {
 
         // The hybrid logical clock bridges small steps.
         let slewed_steps = (max_offset / 2).as_micros()..=SLEW_MAX.as_micros();
-        if !slewed_steps.contains(&step_back) || !Feature::Watermarks.is_in(layout.cluster_version)
-        {
+        if !slewed_steps.contains(&step_back) {
             return self.median;
         }
 

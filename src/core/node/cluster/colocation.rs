@@ -4,7 +4,7 @@
 //! The host alone decides. Only its invitations keep the leaders from returning to the nodes that the layout names.
 
 use super::layout::{Layout, METADATA};
-use crate::{Duration, Feature, KeyspaceKind, NodeId, PartitionId, Time};
+use crate::{Duration, KeyspaceKind, NodeId, PartitionId, Time};
 
 /// The default for [`NodeConfig::colocation_entries_min`](crate::node::NodeConfig::colocation_entries_min).
 pub const COLOCATION_ENTRIES_MIN: u64 = 500;
@@ -134,10 +134,6 @@ fn is_movable(partition: PartitionId, layout: &Layout) -> bool {
         && partition.keyspace != METADATA
         && !layout.is_strong(partition.keyspace);
 
-    // A host of an earlier release would give a partition with other regions back at once.
-    let is_local = layout.regions(partition).is_some_and(|it| it.len() == 1);
-    let is_welcome = is_local || Feature::ColocationWithRegions.is_in(layout.cluster_version);
-
     // In a larger region, no node has all partitions.
-    is_plain && is_welcome && layout.members(partition).len() == layout.neighbours().count() + 1
+    is_plain && layout.members(partition).len() == layout.neighbours().count() + 1
 }

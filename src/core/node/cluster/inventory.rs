@@ -23,7 +23,7 @@ pub struct Inventory {
 /// What a node must remember across restarts about partitions that have witnesses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WitnessRecord {
-    /// The marks that this node keeps as a witness, and those that it has received for its own region. Earlier releases drop the latter.
+    /// The marks that this node keeps as a witness, and those that it has received for its own region.
     pub(crate) marks: Marks,
     /// The marks of this region whose loss is accepted. A witness that was away may still have them.
     pub(crate) accepted: BTreeMap<PartitionId, u32>,

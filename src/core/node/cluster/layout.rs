@@ -8,8 +8,7 @@ use sterna_consensus::ReplicaId;
 use crate::request::{Consistency, Operation, Request};
 use crate::state::Rules;
 use crate::{
-    CacheOptions, Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Token,
-    TrafficPolicy, Wall,
+    CacheOptions, Duration, KeyspaceId, NodeId, PartitionId, RegionId, Token, TrafficPolicy, Wall,
 };
 
 /// The cluster as one node sees it.
@@ -37,10 +36,10 @@ pub struct Layout {
     pub growth: Option<Growth>,
     /// The first id of each keyspace that has grown. Publish/subscribe keeps using it.
     pub first_ids: BTreeMap<KeyspaceId, KeyspaceId>,
-    /// When a change of the topology has created a keyspace. Since cluster version 9.
+    /// When a change of the topology has created a keyspace.
     pub created_at: BTreeMap<KeyspaceId, Wall>,
     /// For each new keyspace, the disks that the nodes had when it was created. A disk is missing if it was unknown then, or if the
-    /// replicas of its group have moved since. `replica/group/founding.rs` relies on that. Since cluster version 11.
+    /// replicas of its group have moved since. `replica/group/founding.rs` relies on that.
     pub founders: BTreeMap<KeyspaceId, BTreeMap<NodeId, DiskId>>,
     /// The keyspaces that the unfinished changes create.
     pub creating: BTreeSet<KeyspaceId>,
@@ -48,7 +47,6 @@ pub struct Layout {
     /// written to them afterwards, so they stay until they are copied.
     pub stranded: BTreeMap<PartitionId, KeyspaceId>,
     /// For each confined keyspace, the regions whose nodes may get its names and values. One that has grown is also under its first id.
-    /// Since cluster version 11.
     pub confined: BTreeMap<KeyspaceId, BTreeSet<RegionId>>,
     /// The caps of links and the priorities of keyspaces.
     pub traffic: TrafficPolicy,
@@ -304,10 +302,7 @@ impl Layout {
 
     /// Whether this node exchanges [`Message::Hello`](crate::node::Message::Hello) with another one.
     pub(crate) fn greets(&self, node: NodeId) -> bool {
-        let has_strong = || {
-            Feature::Strong.is_in(self.cluster_version)
-                && self.keyspaces.values().any(Keyspace::is_strong)
-        };
+        let has_strong = || self.keyspaces.values().any(Keyspace::is_strong);
         node != self.me && (self.is_near(node) || self.nodes.contains_key(&node) && has_strong())
     }
 

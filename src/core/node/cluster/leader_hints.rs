@@ -1,4 +1,4 @@
-//! Which node of the region leads which Redis partition, so that cluster clients can be sent there. Since cluster version 7.
+//! Which node of the region leads which Redis partition, so that cluster clients can be sent there.
 //!
 //! Each leader tells its neighbours again and again. The highest term counts.
 

@@ -107,7 +107,6 @@ impl NodeConfig {
             garbage_bytes_max: forgets.map(|it| it.bytes_max.max(GARBAGE_BYTES_MIN)),
             log_bytes_max: share(self.regions.log_bytes_max, partition, 1),
             log_reserve_bytes: share(self.regions.log_reserve_bytes, partition, FULL_LOGS_MAX),
-            place: partition.place(self.layout.partitions),
             ..self.regions.clone()
         }
     }
@@ -130,7 +129,7 @@ pub(crate) struct Neighbour {
     pub(super) heard_at: Time,
     /// When it last said that it does not hear this node.
     pub(super) deaf_at: Option<Time>,
-    /// Its last report. `None` until its first one, and below cluster version 8.
+    /// Its last report. `None` until its first one.
     pub(super) report: Option<Box<NodeReport>>,
     /// What came with its last greeting.
     pub(super) recollection: Recollection,
@@ -138,6 +137,7 @@ pub(crate) struct Neighbour {
 
 /// The state of a node that its replicas may read.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Context {
     pub(super) config: NodeConfig,
     pub(super) clock: RegionClock,
@@ -154,11 +154,13 @@ pub(super) struct Context {
     /// See [`Input::ArchiveBudget`](crate::node::Input::ArchiveBudget).
     pub(super) archive_budget: u64,
     pub(super) disk_meter: DiskMeter,
-    /// The delays that neighbours have lately reported, and when. All others have quick disks, or run an earlier release.
+    /// The delays that neighbours have lately reported, and when. All others have quick disks.
     pub(super) disk_delays: BTreeMap<NodeId, (Time, DiskDelay)>,
     /// Whether a neighbour has a clearly faster store.
     pub(super) is_outpaced: bool,
     pub(super) is_stopping: bool,
+    /// See [`Node::only_export`](crate::node::Node::only_export).
+    pub(super) only_exports: bool,
     /// A cluster version that all nodes of the region are known to have stored.
     pub(super) region_version: u16,
     /// Ticks since the start.
@@ -184,6 +186,7 @@ impl Context {
             disk_delays: BTreeMap::new(),
             is_outpaced: false,
             is_stopping: false,
+            only_exports: false,
             region_version: 0,
             ticks: 0,
             witnessing: Witnessing::default(),

@@ -10,9 +10,7 @@
 
 use crate::node::cluster::{Layout, METADATA, WitnessRecord, Witnessing};
 use crate::node::context::Context;
-use crate::{
-    Eviction, Feature, KeyspaceId, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State,
-};
+use crate::{Eviction, KeyspaceId, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State};
 
 /// After its start, or after it has found its cluster, a node waits this many ticks for silent witnesses. It cannot wait for ever: a new
 /// cluster may begin with one region, and a witness may be away for long.
@@ -72,12 +70,9 @@ impl Context {
     /// Whether this node has just started or joined, and a witness of a partition has yet to say what it knows.
     pub(crate) fn awaits_witnesses(&self, partition: PartitionId) -> bool {
         let layout = &self.config.layout;
-        let may_have_marks = layout.cluster_version == NO_CLUSTER_VERSION
-            || Feature::Witnesses.is_in(layout.cluster_version);
         let is_silent = |node| !self.witnessing.received.contains_key(&node);
 
         self.ticks < self.witnessing.waits_since + WAIT_TICKS
-            && may_have_marks
             && layout.witnesses(partition.keyspace).any(is_silent)
     }
 
@@ -90,9 +85,9 @@ impl Context {
 
     /// Whether this node must learn the cluster version before it knows the members of a partition.
     ///
-    /// Regions have different numbers of replicas only with [`Feature::RegionalReplication`]. If the cluster turns out to lack that, the
-    /// other voters of a group that this node has founded would never take part. A region that an operator lets begin alone has no roster.
-    /// It cannot learn the version before it has its groups, and then takes one with that feature.
+    /// Regions have different numbers of replicas only with [`RegionalReplication`](crate::Feature::RegionalReplication). If the cluster
+    /// turns out to lack that, the other voters of a group that this node has founded would never take part. A region that an operator lets
+    /// begin alone has no roster. It cannot learn the version before it has its groups, and then takes one with that feature.
     pub(crate) fn awaits_replication(&self, partition: PartitionId) -> bool {
         let layout = &self.config.layout;
         if layout.cluster_version != NO_CLUSTER_VERSION || self.witnessing.roster.is_empty() {

@@ -12,7 +12,7 @@ use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::store::Applied;
 use crate::state::Erasure;
-use crate::{Disk, Feature, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
+use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
 
 impl Node {
     pub(crate) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
@@ -108,10 +108,7 @@ impl Node {
         let Context {
             config, deleted, ..
         } = &self.context;
-        if deleted.contains(partition)
-            || config.layout.members(partition).is_empty()
-            || !Feature::NamedFounders.is_in(config.layout.cluster_version)
-        {
+        if deleted.contains(partition) || config.layout.members(partition).is_empty() {
             return;
         }
 

@@ -58,9 +58,9 @@ impl Node {
         }
 
         let hello = self.hello(now, node);
-        let report = self.report(now, node);
+        let report = self.report(now);
         self.services.send(node, hello);
-        self.services.outputs.extend(report);
+        self.services.send(node, Message::Report(Box::new(report)));
 
         let delay = self.context.disk_meter.delay;
         if !delay.is_quick() {
@@ -73,8 +73,7 @@ impl Node {
 
     /// Sends one `Hello` to a node that gets none otherwise. Any node may create a keyspace, and must know the disks of all regions then.
     pub(super) fn name_disk(&mut self, now: Time, node: NodeId) {
-        let layout = &self.context.config.layout;
-        if Feature::NamedFounders.is_in(layout.cluster_version) && !layout.greets(node) {
+        if !self.context.config.layout.greets(node) {
             let hello = self.hello(now, node);
             self.services.send(node, hello);
         }
@@ -88,8 +87,7 @@ impl Node {
         let is_fit = self.context.may_lead()
             && !self.context.disk_meter.delay.is_slow()
             && !self.services.admission.shedding.is_active();
-        let may_host = is_fit && Feature::Colocation.is_in(config.layout.cluster_version);
-        let percent = if may_host { percent } else { 100 };
+        let percent = if is_fit { percent } else { 100 };
 
         let entries_min = config.colocation_entries_min;
         let colocation = &mut self.services.colocation;
@@ -135,23 +133,20 @@ impl Node {
         }
     }
 
-    /// The report that follows a `Hello`, if the cluster version allows it.
-    fn report(&self, now: Time, to: NodeId) -> Option<Output> {
+    /// The report that follows a `Hello`.
+    fn report(&self, now: Time) -> NodeReport {
         let config = &self.context.config;
-        if !Feature::NodeReports.is_in(config.layout.cluster_version) {
-            return None;
-        }
         let replicas = self.replicas.iter();
         let log_ends =
             replicas.filter_map(|(id, replica)| Some((*id, replica.log_end_without_leader(now)?)));
-        let report = NodeReport {
+
+        NodeReport {
             process: config.process,
             epoch: config.layout.epoch,
             log_ends: log_ends.collect(),
             incomplete: self.incomplete_strong().collect(),
             stranded_for: self.context.stranded_for.clone(),
-        };
-        Some(Output::Send(to, Message::Report(Box::new(report))))
+        }
     }
 
     /// The strong partitions of which this node should have a replica, and has no complete one.
@@ -188,7 +183,7 @@ impl Node {
                 return None;
             }
 
-            let has_it = replica.is_some_and(|replica| replica.has_group(&config.layout))
+            let has_it = replica.is_some_and(Replica::has_group)
                 || config.layout.may_have_outgrown(*partition);
             let is_known = has_it || !config.lost.contains(partition);
             is_known.then_some((*partition, has_it))
@@ -226,7 +221,7 @@ impl Node {
         });
         let led: Vec<_> = led.collect();
         self.leader_hints.forget_ended(now, &led);
-        if Feature::Partitions.is_in(layout.cluster_version) && !led.is_empty() {
+        if !led.is_empty() {
             let send = |node| Output::Send(node, Message::Leading(led.clone()));
             self.services.outputs.extend(layout.neighbours().map(send));
         }
@@ -414,8 +409,7 @@ impl Node {
             }
             self.on_node_lost(clocks, node, Doubt::Silent);
 
-            let layout = &self.context.config.layout;
-            if layout.is_near(node) && Feature::Traces.is_in(layout.cluster_version) {
+            if self.context.config.layout.is_near(node) {
                 self.services.send(node, Message::Unheard);
             }
         }

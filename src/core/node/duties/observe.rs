@@ -10,7 +10,7 @@ use crate::node::requests::{Reason, RequestStage};
 use crate::node::status::View;
 use crate::node::store::Applied;
 use crate::state::LiveSize;
-use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Time, Wall};
 
 /// The threshold of [`View::is_isolated`]. It counts ticks and not time, so that a pause of this process does not look like isolation.
 pub(super) const ISOLATED_TICKS: u64 = 10;
@@ -54,11 +54,13 @@ impl Node {
         view.strong_elsewhere
             .retain(|it| layout.is_strong(it.keyspace));
         let members = layout.strong_partitions().flat_map(|(_, members)| members);
-        let is_incomplete = |node: &NodeId| match self.context.report_of(*node) {
-            _ if *node == me => self.incomplete_strong().next().is_some(),
-            _ if view.silent.contains(node) => true,
-            Some(report) => !report.incomplete.is_empty(),
-            None => Feature::NodeReports.is_in(layout.cluster_version),
+        let is_incomplete = |node: &NodeId| {
+            if *node == me {
+                return self.incomplete_strong().next().is_some();
+            }
+
+            let report = self.context.report_of(*node);
+            view.silent.contains(node) || report.is_none_or(|it| !it.incomplete.is_empty())
         };
         let members: BTreeSet<NodeId> = members.copied().collect();
         view.strong_incomplete = members.into_iter().filter(is_incomplete).collect();
@@ -159,9 +161,7 @@ impl Node {
                 flow.scans += usize::from(replicator.scan_source() == Some(region));
 
                 let mut torn = replicator.torn(clocks.time, state);
-                if Feature::Streaming.is_in(state.cluster_version)
-                    && torn.any(|it| it.region == region)
-                {
+                if torn.any(|it| it.region == region) {
                     seen.torn.insert(replica.partition());
                 }
 

@@ -7,7 +7,7 @@ use crate::node::cluster::{Inventory, WitnessRecord};
 use crate::node::context::{earliest_incarnation, is_younger};
 use crate::node::protocol::{ClockReading, Message};
 use crate::node::services::StepContext;
-use crate::{Feature, KeyspaceId, NodeId, PartitionId};
+use crate::{KeyspaceId, NodeId, PartitionId};
 
 /// An unchanged inventory is sent again after this many ticks, because messages may be lost.
 const REPEAT_TICKS: u64 = 40;
@@ -65,7 +65,7 @@ impl Node {
         let sent = self.context.witnessing.sent.as_ref();
         let is_needed =
             sent.is_some() || layout.keyspaces.keys().any(|it| layout.has_witnesses(*it));
-        if !is_needed || !Feature::Witnesses.is_in(layout.cluster_version) {
+        if !is_needed {
             return;
         }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::model::codec::CodingError;
 use crate::node::cluster::Layout;
 use crate::replicate::StreamMessage;
-use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Time};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Time};
 
 use super::Links;
 use super::cap::Cap;
@@ -100,11 +100,9 @@ impl Links {
         mut send: impl FnMut(NodeId, LinkMessage),
     ) {
         // A region that has nothing to send needs the round trips, too, to choose its sources.
-        if Feature::Streaming.is_in(layout.cluster_version) {
-            for (node, region) in &layout.nodes {
-                if *region != layout.region && connected.contains(node) {
-                    self.sender(*region, *node);
-                }
+        for (node, region) in &layout.nodes {
+            if *region != layout.region && connected.contains(node) {
+                self.sender(*region, *node);
             }
         }
 

@@ -1,4 +1,4 @@
-//! Carries the streams of all partitions to the nodes of other regions. Since cluster version 9.
+//! Carries the streams of all partitions to the nodes of other regions.
 //!
 //! A link decides only when and how much a partition may send. It repeats nothing: each [stream](crate::replicate::StreamMessage) notices
 //! its own losses. A backlog stays in the store until the link has room, so it takes no memory.

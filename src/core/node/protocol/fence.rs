@@ -1,5 +1,4 @@
-//! Fencing: once a node has abandoned an attempt, it never executes after a later request of that node to the same partition. Since cluster
-//! version 8.
+//! Fencing: once a node has abandoned an attempt, it never executes after a later request of that node to the same partition.
 //!
 //! A request may reach the leader late and by several ways, so its node stamps it with a [`Fence`]:
 //!
@@ -9,7 +8,7 @@
 //!
 //! What the leader refuses had no effect. The node sends it again with a new fence, if it still waits for it. No clock is involved.
 //!
-//! Since cluster version 10, a leader can also tell that an [`Attempt`] has not run. In the same term, it knows the latest one that has
+//! A leader can also tell that an [`Attempt`] has not run. In the same term, it knows the latest one that has
 //! arrived. For the term before, it knows the last clock in the log. Clocks that differ only make it answer more often that it cannot tell.
 
 use std::collections::BTreeMap;

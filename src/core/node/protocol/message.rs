@@ -16,7 +16,7 @@ use crate::node::status::{HandicapReport, RestartCause, WriteTimes};
 use crate::node::store::SnapshotItem;
 use crate::replicate::RegionMessage;
 use crate::request::{Outcome, Request};
-use crate::{Feature, KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
+use crate::{KeyspaceId, NodeId, PartitionId, RegionId, Timestamp, Wall};
 
 /// A message between two nodes. It may be lost.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub enum Message {
         /// The message.
         message: Box<RegionMessage>,
     },
-    /// A forwarded client request.
+    /// A [`Message::Forward`] without a fence. Only a node of 0.6.0 sends it, while it has no cluster version.
     Request {
         /// The sender's number for the request.
         id: u64,
@@ -56,8 +56,7 @@ pub enum Message {
         #[serde(skip)]
         keyspace: Option<KeyspaceId>,
     },
-    /// The sender is stopping. It has received no request of the receiver after this number, so those can be sent
-    /// elsewhere.
+    /// A [`Message::ProcessEnds`] that names no process. Only a node of 0.6.0 sends it, while it has no cluster version.
     Goodbye {
         /// The last request that the sender has received.
         last: u64,
@@ -80,43 +79,43 @@ pub enum Message {
     },
     /// A chunk of a snapshot.
     Snapshot(SnapshotChunk),
-    /// A client has published a message. Since cluster version 4.
+    /// A client has published a message.
     Published(Publication),
-    /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet. Since cluster version 4.
+    /// The numbers of the sender's subscribers that have changed, or that the receiver does not know yet.
     Subscribers(Vec<(Topic, u32)>),
-    /// The cluster version of the sender. `None` if it is new, and asks for that of the receiver. Only between nodes that know cluster
-    /// version 7.
+    /// The cluster version of the sender. `None` if it is new, and asks for that of the receiver.
     ClusterVersion(Option<VersionReport>),
-    /// A question to a node, or its answer. Only between nodes that know cluster version 7.
+    /// A question to a node, or its answer.
     Inquiry(Box<Inquiry>),
-    /// About the keys that clients cache. Since cluster version 7.
+    /// About the keys that clients cache.
     Tracking(Box<TrackingMessage>),
-    /// The Redis partitions that the sender leads, with its terms. Since cluster version 7.
+    /// The Redis partitions that the sender leads, with its terms.
     Leading(Vec<(PartitionId, Term)>),
-    /// Replaces [`Message::Request`]. Since cluster version 8.
+    /// A forwarded client request.
     Forward(Box<Forward>),
-    /// Replaces [`Message::Goodbye`], and holds only for requests to this process. Since cluster version 8.
+    /// The sender is stopping. It has received no request of the receiver after this number, so the later ones that were meant for this
+    /// process can be sent elsewhere.
     ProcessEnds {
         /// The process that stops.
         process: ProcessId,
         /// The last request that it has received.
         last: u64,
     },
-    /// Follows each periodic [`Message::Hello`]. Since cluster version 8.
+    /// Follows each periodic [`Message::Hello`].
     Report(Box<NodeReport>),
-    /// The streams between regions, and their flow control. Since cluster version 9.
+    /// The streams between regions, and their flow control.
     Link(LinkMessage),
-    /// Which partitions have data, or had some, if their keyspace is not in all regions. Since cluster version 9.
+    /// Which partitions have data, or had some, if their keyspace is not in all regions.
     Inventory(Box<Inventory>),
-    /// The partitions of a keyspace shall make watermarks with at least this timestamp. Since cluster version 9.
+    /// The partitions of a keyspace shall make watermarks with at least this timestamp.
     CloseTime(KeyspaceId, Timestamp),
-    /// Replaces [`Message::Published`] and [`Message::Subscribers`] between regions. Since cluster version 9.
+    /// Replaces [`Message::Published`] and [`Message::Subscribers`] between regions.
     Parcel(Box<Parcel>),
-    /// The nodes to which the sender can relay parcels. Since cluster version 9.
+    /// The nodes to which the sender can relay parcels.
     Connections(BTreeSet<NodeId>),
-    /// How far some replicas of the sender are. Only between nodes that know cluster version 10.
+    /// How far some replicas of the sender are.
     LogPositions(Vec<(PartitionId, LogPosition)>),
-    /// The sender cannot answer [`Message::FetchSnapshot`]. Only between nodes that know cluster version 10.
+    /// The sender cannot answer [`Message::FetchSnapshot`].
     SnapshotGone {
         /// The partition.
         partition: PartitionId,
@@ -125,17 +124,17 @@ pub enum Message {
         /// Why.
         cause: RestartCause,
     },
-    /// Follows each periodic [`Message::Hello`] unless the sender's disk is quick. Only between nodes that know cluster version 10.
+    /// Follows each periodic [`Message::Hello`] unless the sender's disk is quick.
     DiskDelay(DiskDelay),
-    /// A [`Message::Forward`] that can be traced, with the clock of the client's node. Since cluster version 10.
+    /// A [`Message::Forward`] that can be traced, with the clock of the client's node.
     Traceable(Box<Forward>, Timestamp),
-    /// The sender has long heard nothing from the receiver. It repeats this at each tick. Since cluster version 10.
+    /// The sender has long heard nothing from the receiver. It repeats this at each tick.
     Unheard,
-    /// Precedes each periodic [`Message::Hello`] within a region, unless all is well. Only between nodes that know cluster version 10.
+    /// Precedes each periodic [`Message::Hello`] within a region, unless all is well.
     Handicaps(HandicapReport),
-    /// Follows each periodic [`Message::Hello`] while the sender wants the leaders of its region. Since cluster version 10.
+    /// Follows each periodic [`Message::Hello`] while the sender wants the leaders of its region.
     Colocate,
-    /// What the sender knows of the clients of its forwarded requests, by their numbers. Since cluster version 11.
+    /// What the sender knows of the clients of its forwarded requests, by their numbers.
     ClientStatuses(BTreeMap<u64, ClientStatus>),
     /// Replaces [`Message::Hello`]. Since cluster version 12.
     Greeting(Hello, Box<Recollection>),
@@ -190,14 +189,6 @@ pub struct SnapshotChunk {
 }
 
 impl Message {
-    /// Whether a connection of this cluster version leaves it out. The node sends it regardless, and copes with peers that never do.
-    pub fn is_left_out_at(&self, cluster_version: u16) -> bool {
-        matches!(self, Self::LogPositions(_) | Self::SnapshotGone { .. })
-            && !Feature::LogPositions.is_in(cluster_version)
-            || matches!(self, Self::DiskDelay(_) | Self::Handicaps(_))
-                && !Feature::HealthReports.is_in(cluster_version)
-    }
-
     /// Whether it steers or describes the streams between regions, and so must not wait behind them.
     pub fn is_feedback(&self) -> bool {
         if let Self::Region { message, .. } = self {
@@ -324,16 +315,15 @@ pub enum Answer {
     /// The node that got the request does not lead. Contains the leader, if it is known. The request had no effect, so
     /// it can be retried.
     NotLeader(Option<NodeId>),
-    /// The outcome of a write, and how long its stages took. Since cluster version 7.
+    /// The outcome of a write, and how long its stages took.
     Timed(Outcome, WriteTimes),
-    /// The leader has refused the request's fence. The request had no effect, so it can be retried. Since cluster version 8.
+    /// The leader has refused the request's fence. The request had no effect, so it can be retried.
     Fenced(Fenced),
-    /// The request is blocked, and will have no effect. Another answer follows when it is woken. Since cluster version 8.
+    /// The request is blocked, and will have no effect. Another answer follows when it is woken.
     Waiting,
-    /// The outcome of a request that had no effect. It is valid only if the receiver confirms the claim. Since cluster version 9.
+    /// The outcome of a request that had no effect. It is valid only if the receiver confirms the claim.
     Unconfirmed(Outcome, ReadClaim),
-    /// The clock of a [`Message::Traceable`] is too far ahead. The request had no effect, and can be sent without it. Since cluster
-    /// version 10.
+    /// The clock of a [`Message::Traceable`] is too far ahead. The request had no effect, and can be sent without it.
     ClockAhead,
 }
 

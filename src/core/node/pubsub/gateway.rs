@@ -8,8 +8,8 @@ use super::routes::Routes;
 use crate::node::cluster::Layout;
 use crate::node::protocol::{Bundle, Changes, Content, Message, ProcessId, Publication, Topic};
 use crate::{
-    Consistency, Duration, Feature, KeyspaceId, NodeId, Operation, Outcome, RegionId, Request,
-    Time, VersionVector,
+    Consistency, Duration, KeyspaceId, NodeId, Operation, Outcome, RegionId, Request, Time,
+    VersionVector,
 };
 
 /// The part of a node that exchanges messages and subscriber counts with other regions.
@@ -66,7 +66,7 @@ impl Probe {
 impl Layout {
     /// Whether messages and subscriber counts for a node go through the [`Gateway`].
     pub fn uses_gateway(&self, node: NodeId) -> bool {
-        Feature::Parcels.is_in(self.cluster_version) && !self.is_near(node)
+        !self.is_near(node)
     }
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::model::glob;
 use crate::node::cluster::Layout;
 use crate::node::protocol::{Publication, Topic, TopicKind};
-use crate::{Feature, KeyspaceId, NodeId};
+use crate::{KeyspaceId, NodeId};
 
 pub use gateway::{Gateway, GatewayAction, Probe};
 
@@ -237,12 +237,10 @@ impl Subscriptions {
     }
 
     /// The nodes for which updates are queued.
-    pub fn uninformed(&self, layout: &Layout) -> Vec<NodeId> {
+    pub fn uninformed(&self) -> Vec<NodeId> {
         let peers = self.unsent.iter();
-        let peers = peers.filter(|(peer, topics)| {
-            (!topics.is_empty() || self.unended.contains(peer))
-                && Feature::PubSub.is_in(layout.cluster_version)
-        });
+        let peers =
+            peers.filter(|(peer, topics)| !topics.is_empty() || self.unended.contains(peer));
         peers.map(|(peer, _)| *peer).collect()
     }
 
@@ -295,11 +293,8 @@ impl Subscriptions {
             .take_while(|_| may_match)
             .filter(|(pattern, _)| glob::matches(&pattern.name, &publication.channel));
         let mut audience = Audience::default();
-        if Feature::PubSub.is_in(layout.cluster_version) {
-            audience
-                .nodes
-                .extend(layout.peers(layout.current_id(publication.keyspace)));
-        }
+        let keyspace = layout.current_id(publication.keyspace);
+        audience.nodes.extend(layout.peers(keyspace));
         for (topic, nodes) in exact.into_iter().chain(matching) {
             audience.subscribers += total(nodes);
             audience.nodes.extend(nodes.keys());

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{GatewayAction, PeerChange};
 use crate::node::cluster::Layout;
 use crate::node::protocol::{Bundle, Changes, Content, Message, Parcel, ProcessId};
-use crate::{Duration, Feature, KeyspaceId, NodeId, RegionId, Time};
+use crate::{Duration, KeyspaceId, NodeId, RegionId, Time};
 
 /// A cut shows only after some seconds. So what was sent within this time is sent again on a new route.
 const REPEAT_WITHIN: Duration = Duration::from_secs(10);
@@ -116,10 +116,6 @@ impl Routes {
 
     /// Chooses the routes anew.
     pub(super) fn update(&mut self, now: Time, layout: &Layout, actions: &mut Vec<GatewayAction>) {
-        if !Feature::Parcels.is_in(layout.cluster_version) {
-            return;
-        }
-
         if now.since(self.refreshed_at) >= REFRESH_EVERY {
             self.refreshed_at = now;
             self.refresh(layout, actions);
@@ -241,7 +237,7 @@ impl Routes {
     pub(super) fn pack(&mut self, to: NodeId, content: Content) -> Option<(NodeId, Parcel)> {
         let via = match self.routes.get(&to) {
             Some(route) => route.via?,
-            // The cluster version has just risen.
+            // The layout has got this node since the last update.
             None if self.connections.contains_key(&to) => to,
             None => return None,
         };

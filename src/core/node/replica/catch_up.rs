@@ -122,7 +122,7 @@ pub(super) fn seconds_left(done: u64, took: Duration, rest: u64) -> Option<u64> 
 }
 
 impl Replica {
-    /// The commit index that the leader has reported. It is 0 if this replica leads, or one of an earlier release.
+    /// The commit index that the leader has reported. It is 0 if this replica leads, or has no report yet.
     fn leaders_index(&self) -> Option<LogIndex> {
         let leader = self.raft.as_ref()?.leader()?;
         Some(self.positions.of(leader).map_or(0, |it| it.index))

@@ -8,6 +8,7 @@ mod group;
 mod growth;
 mod leader;
 mod log;
+mod migrate;
 mod phase;
 mod proposed;
 mod queries;
@@ -491,8 +492,8 @@ impl Replica {
                 let state = &self.applied.state;
                 replicator.completeness(now, is_joining, state, |_| false) != Completeness::Complete
             }
-            // The node has restarted, and this replica may become the leader.
-            None => self.raft.is_some() && self.leader().is_none(),
+            // The node has restarted, and this replica may become the leader, or leads and has yet to rise.
+            None => self.raft.is_some() && (self.leader().is_none() || self.is_leader()),
         };
         if may_lack_data {
             self.readiness.begin_anew();

@@ -6,16 +6,13 @@ use crate::node::protocol::Output;
 use crate::node::requests::{Effect, Pending, Reason, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::Query;
-use crate::{NodeId, PageQuery, PartitionId, RegionId, Wall};
+use crate::{NodeId, PartitionId, RegionId, Wall};
 
 /// What the answer to a query is for.
 #[derive(Debug)]
 pub(crate) enum QueryPurpose {
     Client(Ticket),
     Stream(RegionId),
-    SendPage(RegionId, PageQuery),
-    AnswerRegion(RegionId),
-    Compare,
     Expired,
     /// The keys that have expired up to this time, for clients that cache them.
     Deadlines(Wall),

@@ -1,4 +1,4 @@
-//! Overload that shows only in clients who hang up. Since cluster version 11.
+//! Overload that shows only in clients who hang up.
 //!
 //! A Redis client does not say its timeout. It closes the connection, and sends the command again on a new one. A leader that served its
 //! queue in order would then work only for clients that have gone, and the queue would never get shorter.

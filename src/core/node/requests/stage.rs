@@ -4,8 +4,6 @@
 //! proof. A request gets a stage that allows an effect before the entry or message that could have one leaves the node. It loses
 //! that stage only on evidence: another entry is committed in the place of its own, its round is dropped before it is in the log, the
 //! node that had it answers that it has not begun it, or a trace rules it out. No timeout is such evidence.
-//!
-//! Below cluster version 8, leaders do not say that a command is blocked, and [`Effect::Blocked`] is a guess.
 
 use sterna_consensus::LogIndex;
 

@@ -15,7 +15,7 @@ use crate::node::cluster::Layout;
 use crate::node::context::{Context, NodeConfig};
 use crate::node::protocol::{ClockReading, Forward, Message, Output, OwnFences};
 use crate::node::timing::ANSWER_GRACE;
-use crate::{Feature, NodeId, PartitionId, Time};
+use crate::{NodeId, PartitionId, Time};
 
 use super::pending::{Outlook, Pending, ReplyTo, Ticket};
 use super::stage::{Effect, Forwarded, Hop, Reason, RequestStage};
@@ -215,43 +215,21 @@ impl Requests {
         pending: Pending,
         context: &Context,
     ) -> Output {
-        let (id, request) = (self.last_ticket.0 + 1, pending.request.clone());
-        let may_forward = hop == Hop::Relay;
-        let timeout_micros = micros(pending.timeout_at.since(now));
-        // The node of the client may know of a new cluster version before this one does.
-        let has_fences =
-            pending.fence.is_some() || Feature::Fences.is_in(context.config.layout.cluster_version);
-        let process = context
-            .report_of(to)
-            .map(|report| report.process)
-            .filter(|_| has_fences);
-        let message = if has_fences {
-            let forward = Box::new(Forward {
-                id,
-                process,
-                fence: pending.fence,
-                may_forward,
-                timeout_micros,
-                request,
-            });
-            match pending.sent {
-                Some(sent) => Message::Traceable(forward, sent),
-                None => Message::Forward(forward),
-            }
-        } else {
-            Message::Request {
-                id,
-                may_forward,
-                timeout_micros,
-                request: Box::new(request),
-            }
+        let process = context.report_of(to).map(|report| report.process);
+        let forward = Box::new(Forward {
+            id: self.last_ticket.0 + 1,
+            process,
+            fence: pending.fence,
+            may_forward: hop == Hop::Relay,
+            timeout_micros: micros(pending.timeout_at.since(now)),
+            request: pending.request.clone(),
+        });
+        let message = match pending.sent {
+            Some(sent) => Message::Traceable(forward, sent),
+            None => Message::Forward(forward),
         };
 
-        // Below cluster version 8, leaders do not report blocked requests. Without this guess, a leader's restart would fail them all.
-        let may_wait = pending.request.operation.may_wait();
-        let effect = if !has_fences && may_wait && !pending.tracking_hints().is_flush {
-            Effect::Blocked
-        } else if pending.may_have_effect(&context.config) {
+        let effect = if pending.may_have_effect(&context.config) {
             Effect::Possible
         } else {
             Effect::None
@@ -314,27 +292,15 @@ impl Requests {
 
     /// Tells the other nodes which of their requests were the last that this one has received.
     pub(crate) fn say_goodbye(&mut self, config: &NodeConfig) -> Vec<Output> {
-        let goodbye = |last| {
-            if Feature::Fences.is_in(config.layout.cluster_version) {
-                Message::ProcessEnds {
-                    process: config.process,
-                    last,
-                }
-            } else {
-                Message::Goodbye { last }
-            }
-        };
-
         // The first request of a neighbour may still be on its way.
-        if Feature::Fences.is_in(config.layout.cluster_version) {
-            for node in config.layout.neighbours() {
-                self.last_received.entry(node).or_default();
-            }
+        for node in config.layout.neighbours() {
+            self.last_received.entry(node).or_default();
         }
 
+        let process = config.process;
         let last_received = std::mem::take(&mut self.last_received).into_iter();
         last_received
-            .map(|(node, last)| Output::Send(node, goodbye(last)))
+            .map(|(node, last)| Output::Send(node, Message::ProcessEnds { process, last }))
             .collect()
     }
 }
@@ -346,7 +312,7 @@ impl Requests {
 fn answer_deadline(pending: &Pending, forwarded: &Forwarded, now: Time, context: &Context) -> Time {
     let outlook = if !context.is_reachable(forwarded.to, now) {
         Outlook::Leaderless(context.failover_delay())
-    } else if forwarded.effect == Effect::Blocked && pending.fence.is_some() {
+    } else if forwarded.effect == Effect::Blocked {
         Outlook::Held
     } else {
         Outlook::Served

@@ -2,18 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::NodeId;
 use crate::node::Node;
 use crate::node::protocol::{ClientStatus, Message, RequestId};
 use crate::node::requests::{ReplyTo, RequestStage};
-use crate::{Feature, NodeId};
 
 impl Node {
     /// This node has watched the connections of these requests.
     pub(crate) fn on_own_client_statuses(&mut self, statuses: &BTreeMap<RequestId, ClientStatus>) {
-        if !Feature::ClientStatuses.is_in(self.context.config.layout.cluster_version) {
-            return;
-        }
-
         let own = statuses.iter().map(|(id, it)| (ReplyTo::Client(*id), *it));
         self.on_client_statuses(&own.collect());
     }

@@ -1,8 +1,7 @@
 //! Forwarded requests whose answer is in doubt, because a node is silent or gone. A read is simply repeated.
 //!
 //! A write keeps waiting, since a paused leader still answers. Meanwhile its node *traces* it: it fences the attempt off, and asks
-//! whoever leads now to rule it out. If that leader can, the write is repeated. `protocol/fence.rs` says how a leader can tell. Since
-//! cluster version 10.
+//! whoever leads now to rule it out. If that leader can, the write is repeated. `protocol/fence.rs` says how a leader can tell.
 //!
 //! Usually only the first leader has the reply. But from cluster version 12 on, the reply to a pop is in its log entry. Its node then asks
 //! until a leader returns that reply, or says that the pop has not run (`replica/leader/outcomes.rs`).
@@ -15,7 +14,7 @@ use crate::node::requests::{
 use crate::node::services::StepContext;
 use crate::node::timing::COMMAND_TIMEOUT;
 use crate::request::{Consistency, Operation, Outcome, Request};
-use crate::{Duration, Feature, NodeId};
+use crate::{Duration, NodeId};
 
 /// A query for a logged reply is repeated after this time, because it may have been lost, refused, or given up for lack of a leader.
 const QUERY_AGAIN_AFTER: Duration = Duration::from_millis(700);
@@ -44,8 +43,7 @@ impl Node {
         };
         pending.doubted_at.get_or_insert(clocks.time);
 
-        let may_wait = Feature::Traces.is_in(self.context.config.layout.cluster_version)
-            && matches!(pending.reply_to, ReplyTo::Client(_))
+        let may_wait = matches!(pending.reply_to, ReplyTo::Client(_))
             && (doubt == Doubt::Silent || pending.sent.is_some());
 
         match forwarded.effect {

@@ -18,8 +18,7 @@ use crate::node::timing::{PAUSED_AFTER, RELAY_AFTER};
 use crate::request::{Consistency, Operation, Outcome, Refusal, Request, Unavailable};
 use crate::state::WriteOp;
 use crate::{
-    Dependency, Duration, Feature, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Timestamp,
-    Wall,
+    Dependency, Duration, KeyspaceKind, Limits, NodeId, PartitionId, RegionId, Timestamp, Wall,
 };
 
 impl Node {
@@ -64,26 +63,21 @@ impl Node {
         self.on_request(clocks, pending);
     }
 
-    /// A process stops, and has received no request of this node after number `last`. Below cluster version 8, it does not say which it is.
+    /// A process stops, and has received no request of this node after number `last`.
     pub(super) fn on_goodbye(
         &mut self,
         clocks: ClockReading,
         from: NodeId,
-        process: Option<ProcessId>,
+        process: ProcessId,
         last: u64,
     ) {
-        let is_exact =
-            process.is_some() || !Feature::Fences.is_in(self.context.config.layout.cluster_version);
         let unhandled = self.services.requests.find_forwarded(|ticket, it| {
-            is_exact && ticket.0 > last && it.to == from && it.process == process
+            ticket.0 > last && it.to == from && it.process == Some(process)
         });
         self.services.requests.route_again(unhandled);
 
         let current = self.context.report_of(from).map(|report| report.process);
-        if process
-            .zip(current)
-            .is_none_or(|(ended, current)| ended == current)
-        {
+        if current.is_none_or(|it| it == process) {
             self.on_disconnected(clocks, from);
         }
     }
@@ -288,7 +282,6 @@ impl Node {
     fn stamp(&mut self, partition: PartitionId, pending: &mut Pending) {
         let layout = &self.context.config.layout;
         if matches!(pending.reply_to, ReplyTo::Client(_))
-            && Feature::Fences.is_in(layout.cluster_version)
             && pending.region == layout.region
             && (pending.is_write() || pending.request.operation.is_task())
         {
@@ -390,7 +383,6 @@ impl Node {
 
     fn forward(&mut self, clocks: ClockReading, to: NodeId, hop: Hop, mut pending: Pending) {
         if matches!(pending.reply_to, ReplyTo::Client(_))
-            && Feature::Traces.is_in(self.context.config.layout.cluster_version)
             && pending.fence.is_some()
             && !pending.is_clock_ahead
         {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::node::cluster::{Layout, METADATA};
-use crate::{Feature, KeyspaceId, PartitionId, Time, Timestamp};
+use crate::{KeyspaceId, PartitionId, Time, Timestamp};
 
 /// Which timestamps the clients of a node have got, and which are closed.
 #[derive(Debug, Default)]
@@ -38,8 +38,7 @@ impl Closing {
 impl Layout {
     /// Whether sessions rely on watermarks for what they see in a keyspace.
     pub(crate) fn has_watermarks(&self, keyspace: KeyspaceId) -> bool {
-        Feature::Watermarks.is_in(self.cluster_version)
-            && keyspace != METADATA
+        keyspace != METADATA
             && self.nodes.values().any(|region| *region != self.region)
             && !self.is_strong(keyspace)
     }

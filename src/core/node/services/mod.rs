@@ -7,7 +7,7 @@ mod merges;
 mod tracking;
 mod visits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::Term;
 
@@ -20,7 +20,7 @@ use crate::node::protocol::{Answer, Changed, ClockReading, Message, Output, Repo
 use crate::node::requests::{Admission, Effect, Pending, ReplyTo, Requests, Ticket};
 use crate::node::status::{EntryTimes, RecentClaims, View, WriteTimes};
 use crate::request::Outcome;
-use crate::{Feature, NodeId, PartitionId, Timestamp, Wall};
+use crate::{NodeId, PartitionId, Timestamp, Wall};
 
 pub(super) use group_commit::GroupCommit;
 pub(super) use merges::Proposal;
@@ -50,10 +50,10 @@ pub(super) struct Services {
     pub(super) claims: RecentClaims,
     /// Counts what merges have changed, and the stages of writes.
     pub(super) view: View,
-    /// Up to cluster version 8: bytes of changes that were sent to other regions. What they have acknowledged is subtracted at each tick.
-    pub(super) unacknowledged: usize,
     /// Bytes of log entries that are being applied. What was applied is subtracted at each tick.
     pub(super) unapplied: u64,
+    /// Bytes of log entries that each partition has accepted on a full disk: see `replica/migrate.rs`.
+    pub(super) full_disk_bytes: BTreeMap<PartitionId, usize>,
     /// Chunks of snapshots that were requested from other regions, and have not arrived. Counted anew at each tick.
     pub(super) far_chunks: usize,
     /// Snapshots that are being fetched from this region. Counted anew at each tick.
@@ -84,8 +84,8 @@ impl Services {
             tracking: Tracking::default(),
             claims: RecentClaims::default(),
             view: View::default(),
-            unacknowledged: 0,
             unapplied: 0,
+            full_disk_bytes: BTreeMap::new(),
             far_chunks: 0,
             near_copies: 0,
             hlc: Hlc::new(Timestamp::ZERO, config.layout.limits.max_offset),
@@ -250,10 +250,9 @@ impl<'a> StepContext<'a> {
         }
     }
 
-    /// Answers a write. The client's node records the stage times, if the cluster version allows sending them.
+    /// Answers a write. The client's node records the stage times.
     pub(super) fn reply_timed(&mut self, pending: Pending, outcome: Outcome, times: WriteTimes) {
-        let may_tell = Feature::StageTimes.is_in(self.context.config.layout.cluster_version);
-        if may_tell && matches!(pending.reply_to, ReplyTo::Node(..)) {
+        if matches!(pending.reply_to, ReplyTo::Node(..)) {
             return pending.send(Answer::Timed(outcome, times), &mut self.services.outputs);
         }
         self.services.view.stages.record_write(times);

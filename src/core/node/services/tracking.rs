@@ -1,4 +1,4 @@
-//! Tells the nodes whose clients cache keys which keys have changed. Since cluster version 7.
+//! Tells the nodes whose clients cache keys which keys have changed.
 //!
 //! Such a node subscribes to a keyspace at all nodes that could lead it, periodically. The leader of each partition sends it numbered
 //! messages: the keys that commands or other regions have changed, those that have expired, and empty ones as heartbeats. Nothing is sent
@@ -12,7 +12,7 @@ use crate::node::cluster::Layout;
 use crate::node::protocol::{
     Changed, Invalidation, Message, MessageNumber, Output, TrackingMessage,
 };
-use crate::{Duration, Feature, KeyspaceId, NodeId, PartitionId, Time};
+use crate::{Duration, KeyspaceId, NodeId, PartitionId, Time};
 
 /// How often a node renews its subscriptions.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
@@ -156,9 +156,6 @@ impl Tracking {
     fn renew(&mut self, node: &mut TrackingContext<'_>) {
         self.renewed_at = node.now;
         let layout = node.layout;
-        if !Feature::Tracking.is_in(layout.cluster_version) {
-            return;
-        }
         for keyspace in self.own.clone() {
             for to in layout.peers(keyspace).chain([layout.me]) {
                 self.send(to, TrackingMessage::Subscribe(keyspace), node);

@@ -34,8 +34,7 @@ pub struct Contention {
     pub overwritten: u64,
     /// See [`Harm::TakenTwice`].
     pub taken_twice: u64,
-    /// See [`Harm::WonTwice`]. Earlier releases do not report it.
-    #[serde(default)]
+    /// See [`Harm::WonTwice`].
     pub won_twice: u64,
 }
 

@@ -379,7 +379,7 @@ impl Applier {
         !self.converting.is_empty()
     }
 
-    /// Converts about this many plain rows, written by an earlier release or a snapshot, to head rows. The caller commits them.
+    /// Converts about this many plain rows, which an earlier release has written, to head rows. The caller commits them.
     pub fn convert(&mut self, records: usize, store: &mut impl Store) -> Result<(), StoreError> {
         if let Some(partition) = self.converting.pop_first()
             && let Some(machine) = self.machines.get_mut(&partition)

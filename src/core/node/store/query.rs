@@ -7,14 +7,11 @@ use bytes::Bytes;
 use super::chunks::{ChunkRead, SnapshotRest, read_chunk, snapshot_bytes};
 use crate::model::store::{Read, StoreError};
 use crate::model::tables::TableRead;
-use crate::replicate::{
-    CompareResponse, DigestRequest, DigestResponse, StreamQuery, StreamRead, StreamSnapshot,
-    read_digests,
-};
+use crate::replicate::{CompareResponse, StreamQuery, StreamRead, StreamSnapshot};
 use crate::request::{Data, Operation, Outcome, ReadWhat, Unavailable};
 use crate::state::{
     self, CandidatesPage, CandidatesQuery, Deadline, ExpiredPage, ExpiredQuery, FeedExpiry,
-    KeyTime, MembersQuery, PageQuery, ReplicationBatch, State, Sweepable, ranges,
+    KeyTime, MembersQuery, PageQuery, State, Sweepable, ranges,
 };
 use crate::{Dot, Element, KeyspaceId, Observation, PartitionId, Pinned, VersionVector, Wall};
 
@@ -28,10 +25,6 @@ pub enum Query {
     Client(KeyspaceId, Operation, Wall),
     /// The next message for another region.
     Stream(StreamQuery),
-    /// Up to cluster version 8: a page of a change log.
-    Page(PageQuery),
-    /// Up to cluster version 8: a request of another region, for anti-entropy.
-    Compare(DigestRequest),
     /// Expired values that take space.
     Expired(ExpiredQuery),
     /// Keys that could be evicted.
@@ -92,10 +85,6 @@ pub enum QueryAnswer {
     Client(Outcome),
     /// The next message for another region.
     Stream(StreamRead),
-    /// A page of a change log; `None` if the log no longer reaches back far enough.
-    Page(Option<ReplicationBatch>),
-    /// For anti-entropy.
-    Compare(DigestResponse),
     /// Expired values.
     Expired(ExpiredPage),
     /// Keys that could be evicted.
@@ -132,12 +121,6 @@ pub fn answer(
         }
         Query::Stream(query) => {
             stream(partition, partitions, query, rows, store).map(QueryAnswer::Stream)
-        }
-        Query::Page(query) => State::load(partition, store)
-            .and_then(|state| state.page(partition, query, store))
-            .map(QueryAnswer::Page),
-        Query::Compare(request) => {
-            read_digests(partition, partitions, request, store).map(QueryAnswer::Compare)
         }
         Query::Expired(query) => {
             state::expired_values(partition, query, store).map(QueryAnswer::Expired)

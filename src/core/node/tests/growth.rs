@@ -109,7 +109,16 @@ fn a_parent_that_restarts_before_its_first_checkpoint_keeps_its_incarnation() {
     let mut cluster = Cluster::down(&[A]);
     cluster.start(A);
     cluster.pause_writer(A);
+    cluster.advance(SECOND);
+
+    // The store gets the rise, but not the incarnation that follows it.
+    let machine = cluster.machine(A);
+    let rise = machine.unapplied.take().unwrap();
+    let applied = machine.write(rise);
+    cluster.pause_writer(A);
+    cluster.input(A, Input::Applied(applied));
     cluster.advance(5 * SECOND);
+
     let restarted = cluster.now / SECOND;
     cluster.restart(A);
     cluster.advance(3 * SECOND);

@@ -31,7 +31,7 @@ fn message(channel: &'static str) -> Publication {
 
 /// Tells a node everything about the subscribers of another.
 fn tell(from: &mut Subscriptions, layout: &Layout, to: &mut Subscriptions, id: NodeId) {
-    while from.uninformed(layout).contains(&id) {
+    while from.uninformed().contains(&id) {
         let counts = from.next_counts(id).unwrap();
         to.on_counts(layout.me, counts);
     }

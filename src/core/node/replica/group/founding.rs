@@ -6,12 +6,13 @@
 //!
 //! # Named founders
 //!
-//! From cluster version 11 on, the change that creates a keyspace stores the disk of each node ([`Layout::founders`]). A member whose disk
-//! is named writes the first entry as soon as it sees the keyspace, and asks nobody. A majority of these disks then elects a leader.
+//! The change that creates a keyspace stores the disk of each node ([`Layout::founders`](crate::node::Layout::founders)). A member whose
+//! disk is named writes the first entry as soon as it sees the keyspace, and asks nobody. A majority of these disks then elects a leader.
 //!
 //! - **There is one first entry.** It follows from the named disks and from the members. The home region decides on the disks once, by
 //!   the compare-and-set that creates the keyspace. The first change that moves a replica of the group withdraws them for good
-//!   ([`Layout::inherit_founders`]). So nodes write the same entry, whatever their epochs are and whatever they see of each other.
+//!   ([`Layout::inherit_founders`](crate::node::Layout::inherit_founders)). So nodes write the same entry, whatever their epochs are and
+//!   whatever they see of each other.
 //! - **A group is not founded twice.** A named disk without a log has never voted or acknowledged anything, so it is merely a voter that
 //!   is behind. If the group has committed an entry, a majority of the named disks has a longer log, and refuses its vote. A disk deletes a
 //!   replica only after a move or a drop, and its node has stored the layout without founders by then. The exception is `--start-empty`,
@@ -27,7 +28,7 @@
 //!
 //! Any other group is founded when every node that could have it has answered, in the same epoch, that it never had it. That includes the
 //! nodes that are out, because one of them may have the last copy. This is the way for the keyspaces of a new cluster, for a region that
-//! has lost all its disks, for clusters below version 11, and for groups whose disks were mostly unknown or were withdrawn.
+//! has lost all its disks, and for groups whose disks were mostly unknown or were withdrawn.
 //!
 //! The two ways exclude each other. A named founder writes its entry in the step in which it gets the layout, and from then on answers that
 //! it has the partition, even before the entry is synced. So a node that answers "never" in some epoch is no named founder in that epoch.
@@ -37,16 +38,20 @@ use std::collections::BTreeSet;
 
 use sterna_consensus::{Entry, LogWrite, Payload, Persist, Raft, ReplicaId, Saved};
 
-use crate::node::cluster::{Layout, replica_id};
+use crate::Time;
+use crate::node::cluster::replica_id;
 use crate::node::context::{Context, Neighbour};
 use crate::node::replica::Replica;
 use crate::node::replica::log::positions::MemberPositions;
 use crate::node::services::StepContext;
 use crate::node::store::encode;
 use crate::state::Command;
-use crate::{Feature, Time};
 
 use super::leaving::Leaving;
+
+/// The cluster version to which the first entries of a strong partition raise it. It never changes, because the founders of one group may
+/// run different releases, and Raft takes their entries for equal if these have the same term and index.
+const NAMED_LOG_VERSION: u16 = 11;
 
 impl Replica {
     /// Bootstraps the Raft group if this disk is a named founder, or once every node of the region has answered that it never had the
@@ -145,9 +150,9 @@ impl Replica {
     }
 
     /// What this replica answers to an empty one that asks whether the group exists.
-    pub(crate) fn has_group(&self, layout: &Layout) -> bool {
+    pub(crate) fn has_group(&self) -> bool {
         let has_entry = self.raft.as_ref().is_some_and(|it| it.last().index > 0);
-        !self.is_uninitialized || has_entry && Feature::NamedFounders.is_in(layout.cluster_version)
+        !self.is_uninitialized || has_entry
     }
 
     /// Whether this replica may have taken part in an election. Until a majority has, the group has no data.
@@ -188,15 +193,14 @@ impl Replica {
     }
 }
 
-/// The log with which named founders begin.
-///
-/// A strong partition rises to a cluster version when all nodes have stored that, so it would keep the rules of the first version while a
-/// node is away. But every node that knows this keyspace has stored the version that has named founders, so the log begins with that.
+/// The log with which named founders begin. All releases must write the same entries.
 fn named_log(voters: BTreeSet<ReplicaId>, is_strong: bool) -> Saved {
     let mut saved = Saved::bootstrap(voters);
     if is_strong {
-        let cluster_version = Feature::NamedFounders.cluster_version();
-        let payload = Payload::Command(encode(&Command::Raise { cluster_version }));
+        let raise = Command::Raise {
+            cluster_version: NAMED_LOG_VERSION,
+        };
+        let payload = Payload::Command(encode(&raise));
         saved.entries.push(Entry { term: 0, payload });
     }
     saved

@@ -16,7 +16,7 @@ use crate::node::services::StepContext;
 use crate::node::store::{Applied, encode};
 use crate::node::timing::QUORUM_LOST_AFTER;
 use crate::state::Command;
-use crate::{Feature, PartitionId, Time};
+use crate::{PartitionId, Time};
 
 use super::leaving::Leaving;
 
@@ -139,7 +139,6 @@ impl Replica {
             let mut members = layout.members(self.partition).iter();
             !layout.nodes.contains_key(&node_of(*id))
                 && layout.is_own(self.partition)
-                && Feature::NodeReports.is_in(layout.cluster_version)
                 && members.all(|node| context.replica_on(*node).is_some())
         };
         let are_all_known = voters
@@ -183,13 +182,11 @@ impl Replica {
     }
 
     /// The only one of the remaining replicas that may recover the group: the first of those with the newest log. `None` until all have
-    /// reported the end of their log. Below cluster version 8 they do not, and it is the first.
+    /// reported the end of their log.
     fn best_survivor(&self, now: Time, context: &Context) -> Option<ReplicaId> {
         let layout = &context.config.layout;
         let survivors = self.remaining_voters(now, context)?;
-        if !Feature::NodeReports.is_in(layout.cluster_version) {
-            return survivors.first().copied();
-        }
+
         // This replica's members may be outdated, and a node that it takes for lost may have a newer log on another disk.
         let members = layout.members(self.partition).iter();
         let others = members.filter_map(|node| context.replica_on(*node));

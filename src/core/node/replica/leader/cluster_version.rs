@@ -3,7 +3,7 @@
 use crate::node::cluster::METADATA;
 use crate::node::context::Context;
 use crate::state::Command;
-use crate::{CLUSTER_VERSION, Feature, NO_CLUSTER_VERSION};
+use crate::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, NO_CLUSTER_VERSION};
 
 use super::Leading;
 
@@ -27,33 +27,36 @@ impl Leading<'_> {
                 || self.due_version(context).is_some())
     }
 
-    /// The cluster version to which the partition may rise now.
-    ///
-    /// After an upgrade, all nodes of the region must first have stored the cluster version, so that no older release can start there and
-    /// meet a command that it does not know. Before the first change of the layout, there was no upgrade. And no
-    /// release without strong keyspaces can have a replica of one.
+    /// The cluster version to which the partition may rise now. Every node knows the lowest one, so that waits for nobody.
     fn due_version(&self, context: &Context) -> Option<u16> {
-        let layout = &context.config.layout;
+        let own = self.applied.state.cluster_version;
+        if own >= CLUSTER_VERSION {
+            return None;
+        }
+
+        let due = self.stored_version(context).max(CLUSTER_VERSION_MIN);
+        (own < due).then_some(due)
+    }
+
+    /// A cluster version that all nodes have stored which may get a replica of the partition.
+    ///
+    /// The previous release could start on any other node, and meet a command that it does not know. Before the first change of the
+    /// layout, there was no upgrade.
+    fn stored_version(&self, context: &Context) -> u16 {
+        let (layout, keyspace) = (&context.config.layout, self.partition.keyspace);
         let cluster_version = layout.cluster_version.min(CLUSTER_VERSION);
         let has_stored = |node| {
             let neighbour = context.neighbours.get(&node);
             neighbour.is_some_and(|neighbour| neighbour.hello.epoch >= layout.epoch)
         };
-        let keyspace = self.partition.keyspace;
-        let own = self.applied.state.cluster_version;
-        if own >= cluster_version {
-            return None;
-        }
 
-        if layout.epoch == 0
-            || cluster_version == Feature::Strong.cluster_version() && layout.is_strong(keyspace)
-            || layout.peers(keyspace).all(has_stored)
-        {
-            return Some(cluster_version);
+        if layout.epoch == 0 || layout.peers(keyspace).all(has_stored) {
+            cluster_version
+        } else if layout.is_strong(keyspace) {
+            CLUSTER_VERSION_MIN
+        } else {
+            // A new partition need not keep the previous rules for as long as a node is away.
+            context.region_version.min(cluster_version)
         }
-
-        // A new partition begins at the first version. It must not serve by those rules for as long as a node is away.
-        let known = context.region_version.min(cluster_version);
-        (own < known && !layout.is_strong(keyspace)).then_some(known)
     }
 }

@@ -6,7 +6,7 @@ use crate::node::context::Context;
 use crate::node::protocol::DiskSpace;
 use crate::node::services::StepContext;
 use crate::state::growth::GrowthRequest;
-use crate::{Command, Feature, Operation, Request, Unavailable};
+use crate::{Command, Operation, Request, Unavailable};
 
 use super::Leading;
 use super::regions::has_incarnation;
@@ -29,9 +29,6 @@ impl Leading<'_> {
                     && !self.leader.evaluations.is_removing(self.rounds);
                 return is_drained.then_some(0).ok_or(Unavailable::Growing);
             }
-            _ if !Feature::Growth.is_in(self.applied.state.cluster_version) => {
-                return Err(Unavailable::Growing);
-            }
             GrowthRequest::Export(query) => Command::Journal {
                 epoch: query.stage,
                 after: query.from.journal.or(Some(0)),
@@ -39,13 +36,6 @@ impl Leading<'_> {
             GrowthRequest::Import(_)
                 if !layout.is_copy(self.partition)
                     && has_incarnation(self.raft, &self.applied.state) =>
-            {
-                return Err(Unavailable::Growing);
-            }
-            // The parent may already make its pages by the rules of the later version.
-            GrowthRequest::Import(_)
-                if Feature::SparsePages.is_in(layout.cluster_version)
-                    && !Feature::SparsePages.is_in(self.applied.state.cluster_version) =>
             {
                 return Err(Unavailable::Growing);
             }

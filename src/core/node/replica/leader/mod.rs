@@ -61,7 +61,7 @@ pub(crate) struct Leader {
     evictions: Evictions,
     /// Exists while clients cache keys.
     expiries: Option<Expiries>,
-    /// `None` until the partition has an incarnation. Each change of the layout replaces it.
+    /// `None` until the partition has [risen](super::migrate), and has an incarnation. Each change of the layout replaces it.
     replicator: Option<Replicator>,
     renumbering: Renumbering,
     change_times: ChangeTimes,
@@ -158,6 +158,10 @@ impl Leader {
 impl Leading<'_> {
     /// Serves what can be served, before the replica passes on its log entries and messages.
     pub(super) fn flush(&mut self, step: &mut StepContext<'_>) {
+        if self.applied.must_rise() {
+            return self.raise_version(step.context);
+        }
+
         self.serve_reads(step);
         if !self.leader.region_waits.is_empty() {
             self.check_region_waits(step);
@@ -213,16 +217,8 @@ impl Leading<'_> {
         self.on_merged(reply, step);
     }
 
-    /// Proposes a command. Returns its log index, unless it was rejected or is superfluous.
+    /// Proposes a command. Returns its log index, unless it was rejected.
     pub(crate) fn propose(&mut self, command: &Command) -> Option<LogIndex> {
-        let applied = &self.applied.state.coverage.applied;
-        // A page that has waited for long was perhaps sent again.
-        if let Command::Merge { page, .. } = command
-            && applied.get(page.origin) >= page.upto
-        {
-            return None;
-        }
-
         let before = self.raft.last();
         let must_wait = self.awaits_numbering_for(command) || self.must_wait(command);
         let proposal = (!must_wait).then(|| self.raft.propose(encode(command)));

@@ -7,7 +7,7 @@ use crate::node::protocol::ReadClaim;
 use crate::node::requests::{Pending, Reason, ReplyTo, Ticket};
 use crate::node::services::StepContext;
 use crate::node::store::encode;
-use crate::{Command, Feature, Operation, Outcome, PartitionId, Timestamp, Wall};
+use crate::{Command, Operation, Outcome, PartitionId, Timestamp, Wall};
 
 use super::Leading;
 use super::outcomes::send_verdict;
@@ -38,10 +38,7 @@ pub(super) fn confirm_by_sender(
     };
 
     // A follower in another region may refuse the leader's clock.
-    let layout = step.layout();
-    if !Feature::FollowerConfirmation.is_in(layout.cluster_version)
-        || layout.is_strong(partition.keyspace)
-    {
+    if step.layout().is_strong(partition.keyspace) {
         return None;
     }
 

@@ -5,7 +5,7 @@ use sterna_consensus::LogIndex;
 use crate::replicate::truncation_steps;
 use crate::state::forget::{ForgetRequest, Remnant};
 use crate::state::purge::PurgeRequest;
-use crate::{Command, Feature, Operation};
+use crate::{Command, Operation};
 
 use super::Leading;
 
@@ -36,9 +36,6 @@ impl Leading<'_> {
             commands.push(Command::Forget(remnants.clone()));
         }
 
-        if !commands.is_empty() && !Feature::Purges.is_in(state.cluster_version) {
-            return None;
-        }
         commands.iter().try_fold(0, |_, it| self.propose(it))
     }
 }

@@ -24,7 +24,7 @@ impl Leading<'_> {
         step: &mut StepContext<'_>,
     ) -> Option<Pending> {
         let state = &self.applied.state;
-        if state.cache.is_emptying() {
+        if self.applied.must_rise() || state.cache.is_emptying() {
             return Some(pending);
         }
         self.start_replicating(step);

@@ -30,7 +30,7 @@ impl Archive {
     }
 
     /// Adds a segment that was found on disk, the newest first. Returns whether it continues the log backwards. It may not, after a
-    /// power failure, or if an earlier release has run meanwhile.
+    /// power failure, or if a release without archives has run meanwhile.
     pub(crate) fn prepend(&mut self, id: SegmentId, raft: &Raft) -> bool {
         let fits = match self.start() {
             Some(start) => id.last.index == start,

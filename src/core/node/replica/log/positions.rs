@@ -44,13 +44,13 @@ impl MemberPositions {
         }
     }
 
-    /// Forgets the members whose nodes have come back with an earlier release, or with another disk.
+    /// Forgets the members whose nodes have come back with another disk.
     pub(crate) fn forget_unconfirmed(&mut self, now: Time) {
         self.0
             .retain(|_, heard| !heard.is_unconfirmed || now.since(heard.at) < AWAY_AFTER);
     }
 
-    /// `None` if the member runs an earlier release, or has been away since this node started.
+    /// `None` if the member has reported nothing since this node started.
     pub(crate) fn of(&self, member: ReplicaId) -> Option<LogPosition> {
         self.0.get(&member).map(|heard| heard.position)
     }

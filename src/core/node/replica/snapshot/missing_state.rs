@@ -72,9 +72,8 @@ impl Replica {
         let node = node_of(member);
         let is_up = context.is_alive(node, now) && context.replica_on(node) == Some(member);
 
-        // Releases before 0.5.0 report no position.
         let position = self.positions.of(member);
-        let is_recent = position.is_none_or(|it| !it.is_copying && it.index >= self.log_start());
+        let is_recent = position.is_some_and(|it| !it.is_copying && it.index >= self.log_start());
 
         is_up && is_recent && !self.is_empty_on(node, context)
     }

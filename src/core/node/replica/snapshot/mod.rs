@@ -107,11 +107,8 @@ impl Replica {
         let timeout = GroupTuning::of(step.layout(), self.partition).chunk_timeout;
         let is_late = is_alive(from) && fetch.is_late(now, timeout);
 
-        // An earlier release reports no positions. It neither repeats a chunk, nor says that it cannot.
-        let sender = step.context.replica_on(from);
-        let can_repeat = sender.is_some_and(|it| self.positions.of(it).is_some());
         let is_replaceable = !is_alive(from) && source.is_some_and(is_alive);
-        if fetch.gives_up(now, is_replaceable) || is_late && fetch.has_chunks() && !can_repeat {
+        if fetch.gives_up(now, is_replaceable) {
             return self.restart_snapshot(RestartCause::SenderSilent, step);
         }
 

@@ -37,7 +37,7 @@ struct SnapshotSend {
 }
 
 impl SnapshotSends {
-    /// A snapshot stays open after its last chunk, which may be lost. A receiver of an earlier release never says that it is done.
+    /// A snapshot stays open after its last chunk, which may be lost.
     pub(crate) fn are_open(&self) -> bool {
         !self.open.is_empty()
     }

@@ -63,7 +63,7 @@ pub(super) struct BlockedClients {
     resent: Vec<(Option<Wall>, Ticket)>,
 }
 
-/// When the client of a command batch began to wait. Nodes of earlier releases do not send this.
+/// When the client of a command batch began to wait. `None` if it has no blocking command.
 pub(super) fn since(batch: &Pending) -> Option<Wall> {
     let Operation::Task(_, task) = &batch.request.operation else {
         return None;

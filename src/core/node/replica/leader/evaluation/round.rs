@@ -11,7 +11,7 @@ use crate::node::protocol::{DiskSpace, Output};
 use crate::node::replica::leader::reads::{confirm_by_round, confirm_by_sender};
 use crate::node::replica::leader::{Leading, keep_unless_fenced};
 use crate::node::replica::proposed::OpenRound;
-use crate::node::requests::{Pending, Reason, ReplyTo, RequestStage, SEND_AGAIN};
+use crate::node::requests::{Pending, Reason, RequestStage};
 use crate::node::services::StepContext;
 use crate::node::status::EntryTimes;
 use crate::node::store::{LoggedReply, encode_with_replies};
@@ -230,9 +230,6 @@ impl Leading<'_> {
                 return self.abort_unproposed(step);
             }
         } else {
-            if running.dismiss_late_blocking(&evaluation, step) {
-                return self.abort_unproposed(step);
-            }
             let command = Command::Write {
                 clock: step.clock_for(running.tasks.iter().flatten()),
                 rules,
@@ -369,33 +366,6 @@ impl OpenRound {
             }
         }
         replies
-    }
-
-    /// Answers the blocking commands that consumed an element after their deadline, and returns whether there were any. This happens only
-    /// below cluster version 8: a node of an earlier release has resent them, so nobody would get the element.
-    fn dismiss_late_blocking(
-        &mut self,
-        evaluation: &Evaluation,
-        step: &mut StepContext<'_>,
-    ) -> bool {
-        let now = step.clocks.time;
-        let is_late = |pending: &Pending| {
-            let is_forwarded = matches!(pending.reply_to, ReplyTo::Node(..));
-            is_forwarded
-                && pending.fence.is_none()
-                && pending.timeout_at <= now
-                && pending.request.operation.may_wait()
-        };
-        let mut has_dismissed = false;
-        for (result, task) in evaluation.results.iter().zip(&mut self.tasks) {
-            if matches!(result, Evaluated::Done(_) | Evaluated::Removing(_))
-                && let Some(late) = task.take_if(|it| is_late(step.request(*it)))
-            {
-                step.reply(late, SEND_AGAIN);
-                has_dismissed = true;
-            }
-        }
-        has_dismissed
     }
 
     /// Whether the round goes into the log. A trace would miss effects that leave no entry there.

@@ -6,7 +6,7 @@ use crate::node::services::StepContext;
 use crate::node::store::Query;
 use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
-use crate::{Feature, RegionId, Wall};
+use crate::{RegionId, Wall};
 
 use super::{Action, EvictionInput, Evictions};
 
@@ -23,8 +23,7 @@ impl Leading<'_> {
         let (layout, state) = (step.layout(), &self.applied.state);
         // A region that is about to lose the keyspace must write nothing more, and a new one has no clients yet.
         let may_write = || {
-            Feature::Partitions.is_in(state.cluster_version)
-                && !layout.is_closing(self.partition)
+            !layout.is_closing(self.partition)
                 && !layout.is_closed(self.partition)
                 && !self.readiness.is_new()
         };

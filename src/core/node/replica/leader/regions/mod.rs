@@ -21,7 +21,7 @@ use crate::node::store::{Query, QueryAnswer, decode, encode};
 use crate::replicate::{Effect, RegionMessage, ReplicationContext, Replicator, StreamQuery};
 use crate::request::{Outcome, WhenBehind};
 use crate::state::{Command, Reply, State};
-use crate::{Feature, KeyspaceKind, NodeId, RegionId, Time, VersionVector, Wall};
+use crate::{KeyspaceKind, NodeId, RegionId, Time, VersionVector, Wall};
 
 use super::Leading;
 use change_times::ChangeTimes;
@@ -33,8 +33,6 @@ fn moment(step: &mut StepContext<'_>) -> ReplicationContext {
         wall: step.clocks.wall,
         median: step.context.clock.median(step.clocks.time),
         clock: step.timestamp(),
-        is_send_window_full: step.services.unacknowledged
-            >= step.context.config.regions.send_window,
     }
 }
 
@@ -50,7 +48,7 @@ impl Leading<'_> {
     /// Starts replicating to other regions, unless it already does or must wait.
     pub(crate) fn start_replicating(&mut self, step: &StepContext<'_>) {
         let (clocks, context, layout) = (step.clocks, step.context, step.layout());
-        if self.leader.replicator.is_some() {
+        if self.leader.replicator.is_some() || self.applied.must_rise() {
             return;
         }
         let Some(rules) = layout.rules(self.partition) else {
@@ -223,10 +221,6 @@ impl Leading<'_> {
             let change_times = &mut self.leader.change_times;
             change_times.on_arrived(moment.time, page, delay, state, stages);
         }
-        if let RegionMessage::Page(page) = &message {
-            let total = step.services.links.total(region, self.partition.keyspace);
-            total.received_bytes += page.size() as u64;
-        }
 
         let mut effects = Vec::new();
         replicator.set_causal(step.layout().is_causal(self.partition));
@@ -239,7 +233,6 @@ impl Leading<'_> {
         const EVERY_MICROS: u64 = 60_000_000;
 
         if self.partition.kind() == KeyspaceKind::Tables
-            && Feature::TableStreams.is_in(self.applied.state.cluster_version)
             && now.0.abs_diff(self.leader.time_noted.0) >= EVERY_MICROS
             && self.propose(&Command::NoteTime(now)).is_some()
         {
@@ -255,7 +248,7 @@ impl Leading<'_> {
 
             match effect {
                 Effect::Send(region, message) => self.send_to_region(region, message, step),
-                Effect::Propose(merge @ (Command::Merge { .. } | Command::Receive { .. })) => {
+                Effect::Propose(merge @ Command::Receive { .. }) => {
                     if !step.services.merges.push(self.partition, merge)
                         && let Some(replicator) = &mut self.leader.replicator
                     {
@@ -263,10 +256,7 @@ impl Leading<'_> {
                     }
                 }
                 // Repairs take turns with merges, and both commands may have to wait for an evaluation round.
-                Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. }))
-                    if self.partition.is_evaluated()
-                        || Feature::Streaming.is_in(self.applied.state.cluster_version) =>
-                {
+                Effect::Propose(repair @ (Command::Repair { .. } | Command::Empty { .. })) => {
                     if !step.services.merges.push(self.partition, repair)
                         && let Some(replicator) = &mut self.leader.replicator
                     {
@@ -275,18 +265,6 @@ impl Leading<'_> {
                 }
                 Effect::Propose(command) => {
                     self.propose(&command);
-                }
-                Effect::ReadPage(region, query) => {
-                    let purpose = QueryPurpose::SendPage(region, query);
-                    self.queries.send(purpose, Query::Page(query), step);
-                }
-                Effect::ReadAnswer(region, request) => {
-                    let purpose = QueryPurpose::AnswerRegion(region);
-                    self.queries.send(purpose, Query::Compare(request), step);
-                }
-                Effect::ReadOwn(request) => {
-                    let query = Query::Compare(request);
-                    self.queries.send(QueryPurpose::Compare, query, step);
                 }
                 Effect::Pin(region) => {
                     let query = Query::Stream(StreamQuery::Pin);
@@ -307,11 +285,6 @@ impl Leading<'_> {
         message: RegionMessage,
         step: &mut StepContext<'_>,
     ) {
-        if let RegionMessage::Page(page) = &message {
-            step.services.unacknowledged += page.size();
-            let total = step.services.links.total(region, self.partition.keyspace);
-            total.sent_bytes += page.size() as u64;
-        }
         if let Some(page) = message.page() {
             let stages = &mut step.services.view.stages;
             let change_times = &mut self.leader.change_times;
@@ -355,16 +328,6 @@ impl Leading<'_> {
         match (purpose, answer, &mut self.leader.replicator) {
             (QueryPurpose::Stream(region), QueryAnswer::Stream(read), Some(replicator)) => {
                 replicator.on_read(step.clocks.time, region, read, &mut effects);
-            }
-            (QueryPurpose::SendPage(region, query), QueryAnswer::Page(page), Some(replicator)) => {
-                let moment = moment(step);
-                replicator.on_page(moment, region, query, page, state, &mut effects);
-            }
-            (QueryPurpose::AnswerRegion(region), QueryAnswer::Compare(answer), Some(_)) => {
-                effects.push(Effect::Send(region, RegionMessage::DigestResponse(answer)));
-            }
-            (QueryPurpose::Compare, QueryAnswer::Compare(answer), Some(replicator)) => {
-                replicator.on_own_answer(step.clocks.time, answer, &mut effects);
             }
             (QueryPurpose::Expired, QueryAnswer::Expired(page), Some(replicator)) => {
                 replicator.on_expired(step.clocks.time, page, state, &mut effects);

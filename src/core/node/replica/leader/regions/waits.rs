@@ -7,9 +7,7 @@ use crate::node::requests::{Effect, Pending, Reason, ReplyTo, Requests, Ticket};
 use crate::node::services::StepContext;
 use crate::replicate::Replicator;
 use crate::request::{Consistency, Operation, Outcome, Request};
-use crate::{
-    Dependency, Duration, Feature, PartitionId, RegionId, State, Time, Timestamp, VersionVector,
-};
+use crate::{Dependency, Duration, PartitionId, RegionId, State, Time, Timestamp, VersionVector};
 
 use super::sessions::Knowledge;
 
@@ -107,14 +105,10 @@ impl RegionWaits {
         for &region in replicator.regions() {
             let all = request.session.dependencies();
             let elsewhere = all.filter(|seen| seen.origin == region && seen.at != layout.region);
-            if Feature::Watermarks.is_in(layout.cluster_version)
-                && !knowledge.is_clock_behind(now, region)
-            {
+            if !knowledge.is_clock_behind(now, region) {
                 dependencies.extend(elsewhere.filter(|seen| !knowledge.has(seen)));
             } else if let Some(seen) = elsewhere.max_by_key(|seen| seen.timestamp) {
-                // A question also makes the region send what it holds back.
-                let is_usable = !replicator.is_catching_up(now, region);
-                match replicator.status(region).filter(|_| is_usable) {
+                match replicator.status(region) {
                     // The region's version vector includes all its changes up to that timestamp.
                     Some(status) if status.closed_timestamp >= seen.timestamp => {
                         let changes = status.coverage.applied.iter();

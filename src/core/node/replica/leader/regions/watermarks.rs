@@ -11,7 +11,7 @@ use crate::model::watermarks::Watermarks;
 use crate::node::replica::leader::Leading;
 use crate::node::services::StepContext;
 use crate::replicate::RegionMessage;
-use crate::{Command, Duration, Feature, RegionId, Time, Timestamp, Wall, Watermark};
+use crate::{Command, Duration, RegionId, Time, Timestamp, Wall, Watermark};
 
 /// While a session waits for a watermark, the leader asks for it this often.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -237,8 +237,7 @@ impl Leading<'_> {
         let stored = state.complete_until.get(&region).copied();
         let stored = stored.unwrap_or_default();
 
-        if Feature::Watermarks.is_in(state.cluster_version)
-            && exchange.known.latest(region) > stored
+        if exchange.known.latest(region) > stored
             && let Some(reached) = exchange.known.last_reached(region, &state.coverage.applied)
             && reached.timestamp > stored
             && take_turn(&mut exchange.stored_at, region, now, interval)
