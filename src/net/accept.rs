@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use sterna_core::{Duration, Feature, NodeId};
+use sterna_core::{CLUSTER_VERSION_MIN, Duration, NodeId};
 
 use super::config::NetConfig;
 use super::connection::{PeerConnection, PeerError};
@@ -321,7 +321,7 @@ impl Acceptor {
         AcceptError,
     > {
         let can_greet =
-            Feature::Greetings.is_in(common_version(connection)) && name.node != self.config.node;
+            common_version(connection) >= CLUSTER_VERSION_MIN && name.node != self.config.node;
         let member = Member {
             node: name.node,
             region: name.region,

@@ -173,8 +173,6 @@ pub fn make_node(now: SystemTime, ca: &Pem, name: &PeerName, days: u32) -> Resul
 /// Reads the first certificate in a PEM text. Returns whose it is, without the hosts of a node, and the hash by which its public key is
 /// revoked. `None` unless it is the certificate of a node or an administrator.
 pub fn read_certificate(pem: &str) -> Option<(Subject, String)> {
-    // Some editors add a byte order mark.
-    let pem = pem.trim_start_matches('\u{feff}');
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
 
     let subject = match admin_names(&certificate) {
@@ -284,7 +282,7 @@ mod tests {
             assert_ne!(read_certificate(&renewed.certificate).unwrap().1, hash);
 
             let chain = first.certificate + &ca.certificate;
-            let edited = format!("\u{feff}{}", chain.replace('\n', "\r\n"));
+            let edited = chain.replace('\n', "\r\n");
             assert_eq!(read_certificate(&edited), Some((subject, hash)));
         }
         assert_eq!(read_certificate(&ca.certificate), None);

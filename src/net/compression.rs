@@ -1,6 +1,6 @@
 //! Compresses the payloads of frames with zstd.
 //!
-//! Short payloads have little to gain by themselves, but resemble earlier ones. So from cluster version 9 on, those of a lane are the
+//! Short payloads have little to gain by themselves, but resemble earlier ones. So those of a lane are the
 //! pieces of one endless zstd frame. A long payload is compressed alone, which allows a larger window.
 //!
 //! The stream of changes looks so far back that a large value which is sent again costs little more than what has changed in it.
@@ -8,7 +8,6 @@
 use std::io;
 
 use bytes::{Buf as _, BufMut as _};
-use sterna_core::Feature;
 use zstd::bulk;
 use zstd::stream::raw::{
     CParameter, DParameter, Decoder, Encoder, InBuffer, Operation as _, OutBuffer,
@@ -82,8 +81,7 @@ impl Encoding {
 /// The sending side of a lane.
 pub(super) struct Compressor {
     alone: bulk::Compressor<'static>,
-    /// `None` if the peer is of an earlier release.
-    stream: Option<Encoder<'static>>,
+    stream: Encoder<'static>,
     sizes: StreamSizes,
     bytes_min: usize,
     /// `None` between regions, where each payload is tried.
@@ -120,20 +118,16 @@ impl Sample {
 }
 
 impl Compressor {
-    /// `cluster_version` is that of the connection.
-    pub(super) fn new(lane: Lane, cluster_version: u16, is_remote: bool) -> io::Result<Self> {
+    pub(super) fn new(lane: Lane, is_remote: bool) -> io::Result<Self> {
         let sizes = StreamSizes::of(lane);
-        let mut stream = None;
-        if Feature::StreamCompression.is_in(cluster_version) {
-            let encoder = stream.insert(Encoder::new(ZSTD_LEVEL)?);
-            encoder.set_parameter(CParameter::WindowLog(sizes.window_log))?;
-            if lane == Lane::Changes {
-                // The tables of the fastest level remember only the last few KiB.
-                encoder.set_parameter(CParameter::EnableLongDistanceMatching(true))?;
-            }
+        let mut stream = Encoder::new(ZSTD_LEVEL)?;
+        stream.set_parameter(CParameter::WindowLog(sizes.window_log))?;
+        if lane == Lane::Changes {
+            // The tables of the fastest level remember only the last few KiB.
+            stream.set_parameter(CParameter::EnableLongDistanceMatching(true))?;
         }
 
-        let bytes_min = if is_remote && stream.is_some() {
+        let bytes_min = if is_remote {
             REMOTE_BYTES_MIN
         } else {
             BYTES_MIN
@@ -160,12 +154,11 @@ impl Compressor {
         }
 
         let start = out.len();
-        let encoding = match &mut self.stream {
-            Some(stream) if payload.len() <= self.sizes.payload_bytes_max => {
-                continue_stream(stream, payload, out)?;
-                Encoding::Streamed
-            }
-            Some(_) | None => self.compress_alone(payload, out),
+        let encoding = if payload.len() <= self.sizes.payload_bytes_max {
+            continue_stream(&mut self.stream, payload, out)?;
+            Encoding::Streamed
+        } else {
+            self.compress_alone(payload, out)
         };
 
         if let Some(sample) = &mut self.sample {
@@ -278,8 +271,6 @@ impl Decompressor {
 
 #[cfg(test)]
 mod tests {
-    use sterna_core::CLUSTER_VERSION;
-
     use super::*;
 
     const WINDOW_LOG: u32 = StreamSizes::USUAL.window_log;
@@ -294,7 +285,7 @@ mod tests {
         let seed = fastrand::u64(..);
         println!("seed {seed}");
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut sender = Compressor::new(Lane::Consensus, CLUSTER_VERSION, true).unwrap();
+        let mut sender = Compressor::new(Lane::Consensus, true).unwrap();
         let mut receiver = Decompressor::new(Lane::Consensus).unwrap();
 
         for _ in 0..400 {
@@ -320,24 +311,21 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_payload_costs_little_unless_the_peer_is_old() {
+    fn a_repeated_payload_costs_little() {
         let payload = random(&mut fastrand::Rng::with_seed(1), 1_000);
-        for (version, encoding, bytes_max) in
-            [(8, Encoding::Plain, 2_000), (9, Encoding::Streamed, 1_050)]
-        {
-            let mut sender = Compressor::new(Lane::Consensus, version, true).unwrap();
-            let mut sent = Vec::new();
-            for _ in 0..2 {
-                assert_eq!(sender.compress(&payload, &mut sent).unwrap(), encoding);
-            }
-            assert!(sent.len() <= bytes_max, "{}", sent.len());
+        let mut sender = Compressor::new(Lane::Consensus, true).unwrap();
+        let mut sent = Vec::new();
+        for _ in 0..2 {
+            let encoding = sender.compress(&payload, &mut sent).unwrap();
+            assert_eq!(encoding, Encoding::Streamed);
         }
+        assert!(sent.len() <= 1_050, "{}", sent.len());
     }
 
     #[test]
     fn a_small_change_of_a_large_value_costs_little() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut sender = Compressor::new(Lane::Changes, CLUSTER_VERSION, true).unwrap();
+        let mut sender = Compressor::new(Lane::Changes, true).unwrap();
         let mut receiver = Decompressor::new(Lane::Changes).unwrap();
         let mut send = |segment: &[u8]| {
             let mut sent = Vec::new();
@@ -363,7 +351,7 @@ mod tests {
     #[test]
     fn between_zones_compression_pauses_while_it_does_not_pay() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let mut sender = Compressor::new(Lane::Consensus, CLUSTER_VERSION, false).unwrap();
+        let mut sender = Compressor::new(Lane::Consensus, false).unwrap();
         let mut is_tried = |payload: &[u8]| {
             !sender.skips(payload.len()) && sender.compress(payload, &mut Vec::new()).is_ok()
         };

@@ -128,7 +128,7 @@ pub struct NetStats {
     pub is_connected: bool,
     /// Whether the peer has refused this node since the last connection, because its topology does not list it.
     pub refuses_as_unlisted: bool,
-    /// Whether this node has refused the peer since the last connection, because its release lacks the cluster version.
+    /// Whether this node has refused the peer since the last connection, because it lacks the cluster version, or runs at an older one.
     pub is_too_old: bool,
     /// The highest cluster version that both nodes know. `None` without a connection.
     pub cluster_version: Option<u16>,

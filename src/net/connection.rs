@@ -17,10 +17,9 @@ use sterna_core::{Duration, NodeId};
 use super::compression::Compressor;
 use super::config::{NetEvent, ReceivePermit};
 use super::frame::{FrameError, FrameReader, compress};
-use super::greeting::Greetings;
+use super::greeting::{GreetingError, Greetings};
 use super::lane::Lane;
 use super::peer::{Peer, add};
-use super::tls::common_version;
 use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REPLACED, CLOSE_STOPPING};
 
 /// Chunks of a stream that are read at once.
@@ -121,8 +120,8 @@ pub(super) enum PeerError {
     Frame(#[from] FrameError),
     #[error("the handshake took longer than {0:?}")]
     Handshake(Duration),
-    #[error("the peer's greeting cannot be read: {0}")]
-    Greeting(String),
+    #[error("{0}")]
+    Greeting(#[from] GreetingError),
     #[error("the two nodes have the data of different clusters: see `sterna status`")]
     Apart,
     #[error("one of the two nodes has not joined the cluster yet")]
@@ -200,22 +199,18 @@ impl PeerConnection {
         greetings: Greetings,
         began_at: Instant,
     ) -> Result<Self, PeerError> {
-        let cluster_version = common_version(connection);
         let [first @ .., last] = Lane::ALL;
         let mut senders = Vec::with_capacity(Lane::ALL.len());
-        for lane in first
-            .into_iter()
-            .filter(|lane| lane.is_open_at(cluster_version))
-        {
+        for lane in first {
             senders.push(open_lane(connection, lane).await?);
         }
         let receivers;
         if connection.side().is_server() {
-            receivers = accept_lanes(connection, cluster_version).await?;
+            receivers = accept_lanes(connection).await?;
             senders.push(open_lane(connection, last).await?);
         } else {
             senders.push(open_lane(connection, last).await?);
-            receivers = accept_lanes(connection, cluster_version).await?;
+            receivers = accept_lanes(connection).await?;
         }
         Ok(Self {
             connection: connection.clone(),
@@ -276,10 +271,9 @@ impl PeerConnection {
     fn start(self, peer: &Arc<Peer>, events: &EventSender) -> JoinSet<Result<(), PeerError>> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.greetings.keep_up());
-        let cluster_version = common_version(&self.connection);
         let writers = self.senders.into_iter().map(|(lane, stream)| {
             let (peer, events) = (Arc::clone(peer), events.clone());
-            Box::pin(write_lane(peer, events, lane, stream, cluster_version))
+            Box::pin(write_lane(peer, events, lane, stream))
         });
         // In one task, so that messages on several lanes share datagrams.
         let first_ended = select_all(writers);
@@ -308,12 +302,8 @@ async fn open_lane(connection: &Connection, lane: Lane) -> Result<(Lane, SendStr
     Ok((lane, stream))
 }
 
-async fn accept_lanes(
-    connection: &Connection,
-    cluster_version: u16,
-) -> Result<Vec<(Lane, RecvStream)>, PeerError> {
+async fn accept_lanes(connection: &Connection) -> Result<Vec<(Lane, RecvStream)>, PeerError> {
     let mut lanes: Vec<Lane> = Lane::ALL.to_vec();
-    lanes.retain(|lane| lane.is_open_at(cluster_version));
     let mut receivers = Vec::with_capacity(lanes.len());
     while !lanes.is_empty() {
         let mut stream = connection.accept_uni().await?;
@@ -349,9 +339,8 @@ async fn write_lane(
     events: EventSender,
     lane: Lane,
     mut stream: SendStream,
-    cluster_version: u16,
 ) -> Result<(), PeerError> {
-    let mut compressor = Compressor::new(lane, cluster_version, peer.is_remote)?;
+    let mut compressor = Compressor::new(lane, peer.is_remote)?;
     loop {
         let mut frames = tokio::select! {
             biased;

@@ -20,7 +20,7 @@ use sterna_core::{Duration, NodeId};
 
 use super::connection::{ConnectionEnd, EventSender, PeerConnection, PeerError};
 use super::dial::{DialError, Dialer};
-use super::greeting::{Greeter, Greetings};
+use super::greeting::{Greeter, GreetingError, Greetings};
 use super::silence::Silence;
 use super::tls::{NOT_IN_TOPOLOGY, TrustedPeers, VersionError};
 use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REMOVED, Distance};
@@ -260,9 +260,9 @@ impl Connector {
         let timeout = self.dialer.config.handshake_timeout;
 
         let version_check = self.trusted.check_version(peer.node, &connection);
-        peer.is_too_old
-            .store(version_check.is_err(), Ordering::Relaxed);
         if let Err(error) = version_check {
+            peer.is_too_old.store(true, Ordering::Relaxed);
+
             // The peer can read the reason only after the handshake. Its first lane shows that the handshake is complete.
             _ = tokio::time::timeout(timeout, connection.accept_uni()).await;
             connection.close(CLOSE_PROTOCOL_ERROR, error.to_string().as_bytes());
@@ -282,6 +282,12 @@ impl Connector {
             Err(error) => Err(error),
         };
         self.note_refusal(&connection);
+
+        let is_outdated = matches!(
+            established,
+            Err(PeerError::Greeting(GreetingError::Outdated { .. }))
+        );
+        peer.is_too_old.store(is_outdated, Ordering::Relaxed);
 
         // Fails only when the network stops.
         let _is_sent = self.connections.send(established?).await.is_ok();
@@ -325,7 +331,16 @@ impl Connector {
 
         // Two clusters have a warning of their own, with the right advice.
         let is_apart = matches!(error, AttemptError::Peer(PeerError::Apart));
-        if !is_apart && outage.must_warn(Instant::now(), self.dialer.config.warn_after) {
+        let must_warn =
+            !is_apart && outage.must_warn(Instant::now(), self.dialer.config.warn_after);
+        if must_warn && peer.is_too_old.load(Ordering::Relaxed) {
+            tracing::warn!(
+                node = peer.own_name,
+                peer = peer.name,
+                reason,
+                "a node must be upgraded"
+            );
+        } else if must_warn {
             let addresses = peer.addresses.borrow().clone();
             tracing::warn!(
                 node = peer.own_name,

@@ -6,7 +6,6 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use sterna_core::Feature;
 use sterna_core::codec::{self, CodingError};
 use sterna_core::node::Message;
 
@@ -17,10 +16,10 @@ use super::compression::{Compressor, Decompressor, Encoding};
 pub(super) const MESSAGE_VERSION: u8 = 1;
 /// Longest payload, before and after compression. Enough for a record with a concurrent version of 12 MiB from each of ten regions.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
-/// Longest payload below cluster version 7. A peer of such a version closes the connection after a longer frame.
-const EARLIER_FRAME_BYTES_MAX: usize = 20 << 20;
 /// A frame of this length gets no further messages, so that the receiver can start to process it.
 const FRAME_BYTES_FULL: usize = 32 << 10;
+/// A message must fit into a frame that is almost full.
+const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX - FRAME_BYTES_FULL;
 /// The highest offset in a frame at which a receiver accepts a message. Senders stop at [`FRAME_BYTES_FULL`].
 const LAST_MESSAGE_AT_MAX: usize = 2 * FRAME_BYTES_FULL;
 /// Commands and replies may consist of tiny elements, and cannot be divided. One byte of them takes up to this many in memory.
@@ -57,19 +56,9 @@ pub(super) struct FrameBuffer {
     open: Option<usize>,
     /// The length of the last [`Self::take`], as a hint for the next allocation.
     last_taken: usize,
-    /// The highest cluster version that both nodes know.
-    cluster_version: u16,
 }
 
 impl FrameBuffer {
-    /// An empty buffer for a connection of this cluster version.
-    pub(super) fn at_version(cluster_version: u16) -> Self {
-        Self {
-            cluster_version,
-            ..Self::default()
-        }
-    }
-
     /// The length of all frames in bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
@@ -91,7 +80,7 @@ impl FrameBuffer {
         };
         let body = self.bytes.len();
         codec::encode_into(MESSAGE_VERSION, message, &mut self.bytes);
-        let fits = if self.bytes.len() - body > self.message_bytes_max() {
+        let fits = if self.bytes.len() - body > MESSAGE_BYTES_MAX {
             Err(DropReason::TooLong)
         } else if before > 0 && self.bytes.len() > bytes_max {
             Err(DropReason::QueueFull)
@@ -111,16 +100,6 @@ impl FrameBuffer {
         self.open = None;
         self.last_taken = self.bytes.len();
         std::mem::take(&mut self.bytes).freeze()
-    }
-
-    /// A message must fit into a frame that is almost full.
-    fn message_bytes_max(&self) -> usize {
-        let frame_bytes = if Feature::LargeValues.is_in(self.cluster_version) {
-            FRAME_BYTES_MAX
-        } else {
-            EARLIER_FRAME_BYTES_MAX
-        };
-        frame_bytes - FRAME_BYTES_FULL
     }
 
     fn write_length(&mut self, start: usize) {
@@ -289,14 +268,12 @@ mod tests {
             buffer.push(message, usize::MAX).unwrap();
         }
         let plain = buffer.take();
-        for version in [8, 9] {
-            let compressor = &mut Compressor::new(Lane::Consensus, version, true).unwrap();
-            let compressed = compress(plain.clone(), compressor).unwrap();
-            assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
-            for step in [1, 7, 1400, usize::MAX] {
-                assert_eq!(read_all(&plain, step).unwrap(), sent);
-                assert_eq!(read_all(&compressed, step).unwrap(), sent);
-            }
+        let compressor = &mut Compressor::new(Lane::Consensus, true).unwrap();
+        let compressed = compress(plain.clone(), compressor).unwrap();
+        assert!(compressed.len() * 5 < plain.len(), "{}", compressed.len());
+        for step in [1, 7, 1400, usize::MAX] {
+            assert_eq!(read_all(&plain, step).unwrap(), sent);
+            assert_eq!(read_all(&compressed, step).unwrap(), sent);
         }
     }
 
@@ -307,16 +284,10 @@ mod tests {
         let mut buffer = FrameBuffer::default();
         buffer.push(&large(1, value), usize::MAX).unwrap();
         let plain = buffer.take();
-        let at_version = |version| {
-            compress(
-                plain.clone(),
-                &mut Compressor::new(Lane::Consensus, version, true).unwrap(),
-            )
-            .unwrap()
-        };
-        assert_eq!(at_version(8), plain);
+        let compressor = &mut Compressor::new(Lane::Consensus, true).unwrap();
+        let compressed = compress(plain.clone(), compressor).unwrap();
         // The headers of the stream, and of a block.
-        assert!(at_version(9).len() <= plain.len() + 6 + 3);
+        assert!(compressed.len() <= plain.len() + 6 + 3);
     }
 
     #[test]
@@ -329,9 +300,8 @@ mod tests {
             Err(DropReason::QueueFull)
         );
         assert_eq!(buffer.len(), before);
-        let mut buffer = FrameBuffer::at_version(6);
-        let giant = large(1, vec![1; EARLIER_FRAME_BYTES_MAX]);
-        assert_eq!(FrameBuffer::at_version(7).push(&giant, 1000), Ok(()));
+        let mut buffer = FrameBuffer::default();
+        let giant = large(1, vec![1; MESSAGE_BYTES_MAX]);
         assert_eq!(buffer.push(&giant, usize::MAX), Err(DropReason::TooLong));
         assert_eq!(buffer.len(), 0);
         let large = large(1, vec![1; 16 << 20]);

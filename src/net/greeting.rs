@@ -10,29 +10,49 @@ use quinn::{Connection, RecvStream, SendStream};
 use sterna_placement::membership::{Member, Verdict};
 use tokio::sync::watch;
 
-use sterna_core::{Duration, Feature};
+use sterna_core::{CLUSTER_VERSION_MIN, Duration};
 
 use super::connection::PeerError;
 use super::dial::Dialer;
 use super::tls::common_version;
+use super::transport::CLOSE_PROTOCOL_ERROR;
 
 /// Enough for the largest revision, with each byte escaped.
 const GREETING_BYTES_MAX: usize = 16 << 20;
 
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
+/// Why a greeting is refused. Both nodes log this.
+#[derive(Debug, thiserror::Error)]
+pub enum GreetingError {
+    /// It is too long, or no greeting.
+    #[error("the peer's greeting cannot be read: {0}")]
+    Unreadable(String),
+    /// The previous release supports the lowest version, so TLS accepts it. Only its greeting shows that it runs below that.
+    #[error(
+        "node `{node}` runs at cluster version {cluster_version}, and the new release needs at least {CLUSTER_VERSION_MIN}: stop all nodes \
+         that run an older release, and start the new one there. Never start an older release where the new one has run. See docs/upgrading.md"
+    )]
+    Outdated {
+        /// The peer.
+        node: String,
+        /// The version at which it runs.
+        cluster_version: u16,
+    },
+}
+
 /// Decides with whom a node replicates. Each connection has a number of its own.
 pub trait Greeter: fmt::Debug + Send + Sync {
-    /// A greeting has arrived. `None`: the peer runs a release that sends none.
+    /// A greeting has arrived.
     ///
     /// # Errors
-    /// The greeting cannot be read.
+    /// The greeting is refused.
     fn on_greeting(
         &self,
         connection: u64,
         from: &Member,
-        greeting: Option<&[u8]>,
-    ) -> Result<(), String>;
+        greeting: &[u8],
+    ) -> Result<(), GreetingError>;
 
     /// A connection has ended.
     fn on_closed(&self, connection: u64);
@@ -42,9 +62,6 @@ pub trait Greeter: fmt::Debug + Send + Sync {
 
     /// Notifies when an answer may have changed.
     fn changes(&self) -> watch::Receiver<()>;
-
-    /// Whether nodes that the topology lacks may greet. Earlier releases expect that TLS refuses them.
-    fn hears_unlisted(&self) -> bool;
 
     /// What to tell a doctor if this node has met another cluster.
     fn split(&self) -> Option<String> {
@@ -64,8 +81,7 @@ pub(super) struct Greetings {
     changes: watch::Receiver<()>,
     number: u64,
     peer: Member,
-    /// `None` if the peer sends no greetings.
-    streams: Option<Streams>,
+    streams: Streams,
 }
 
 #[derive(Debug)]
@@ -85,17 +101,13 @@ impl Greetings {
         peer: Member,
         timeout: Duration,
     ) -> Result<Self, PeerError> {
-        let mut greetings = Self {
-            greeter: Arc::clone(greeter),
-            changes: greeter.changes(),
-            number: NEXT_NUMBER.fetch_add(1, Ordering::Relaxed),
-            peer,
-            streams: None,
-        };
+        let exchanged = tokio::time::timeout(timeout, Self::begin(greeter, connection, peer)).await;
+        let greetings = exchanged.map_err(|_elapsed| PeerError::Handshake(timeout))?;
 
-        let exchanged = tokio::time::timeout(timeout, greetings.begin(connection)).await;
-        exchanged.map_err(|_elapsed| PeerError::Handshake(timeout))??;
-        Ok(greetings)
+        if let Err(PeerError::Greeting(refusal)) = &greetings {
+            connection.close(CLOSE_PROTOCOL_ERROR, refusal.to_string().as_bytes());
+        }
+        greetings
     }
 
     /// Goes on with the greetings, and fails when the nodes may no longer replicate.
@@ -104,21 +116,29 @@ impl Greetings {
         Err(refusal(verdict))
     }
 
-    async fn begin(&mut self, connection: &Connection) -> Result<(), PeerError> {
-        if Feature::Greetings.is_in(common_version(connection)) {
-            let (greeting, _) = self.greeter.answer(self.number);
-            self.streams = Some(Streams::open(connection, greeting).await?);
-        } else {
-            self.hear(None)?;
+    async fn begin(
+        greeter: &Arc<dyn Greeter>,
+        connection: &Connection,
+        peer: Member,
+    ) -> Result<Self, PeerError> {
+        let changes = greeter.changes();
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let (greeting, _) = greeter.answer(number);
+        let streams = Streams::open(connection, greeting).await?;
+
+        let mut greetings = Self {
+            greeter: Arc::clone(greeter),
+            changes,
+            number,
+            peer,
+            streams,
+        };
+        let verdict = greetings.talk_while(Verdict::Wait).await?;
+        if verdict == Verdict::Replicate {
+            return Ok(greetings);
         }
 
-        let verdict = self.talk_while(Verdict::Wait).await?;
-        if verdict == Verdict::Replicate {
-            return Ok(());
-        }
-        if let Some(streams) = &mut self.streams {
-            streams.end(connection).await;
-        }
+        greetings.streams.end(connection).await;
         Err(refusal(verdict))
     }
 
@@ -126,29 +146,16 @@ impl Greetings {
     async fn talk_while(&mut self, present: Verdict) -> Result<Verdict, PeerError> {
         loop {
             let (greeting, verdict) = self.greeter.answer(self.number);
-            if let Some(streams) = &mut self.streams {
-                streams.send_if_new(greeting).await?;
-            }
+            self.streams.send_if_new(greeting).await?;
             if verdict != present {
                 return Ok(verdict);
             }
 
-            let received = async {
-                match &mut self.streams {
-                    Some(streams) => streams.receive().await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 changed = self.changes.changed() => changed.map_err(|_closed| PeerError::ReceiverClosed)?,
-                greeting = received => self.hear(Some(&greeting?))?,
+                greeting = self.streams.receive() => self.greeter.on_greeting(self.number, &self.peer, &greeting?)?,
             }
         }
-    }
-
-    fn hear(&self, greeting: Option<&[u8]>) -> Result<(), PeerError> {
-        let heard = self.greeter.on_greeting(self.number, &self.peer, greeting);
-        heard.map_err(PeerError::Greeting)
     }
 }
 
@@ -161,7 +168,7 @@ impl Drop for Greetings {
 /// Lets two nodes hear of each other, without opening lanes.
 pub(super) async fn greet_once(dialer: Dialer, greeter: Arc<dyn Greeter>) {
     if let Ok(connection) = dialer.connect().await
-        && Feature::Greetings.is_in(common_version(&connection))
+        && common_version(&connection) >= CLUSTER_VERSION_MIN
     {
         let peer = Member {
             node: dialer.peer.name.clone(),
@@ -209,7 +216,7 @@ impl Streams {
             if let Some((length, rest)) = self.received.split_first_chunk() {
                 let length = u32::from_be_bytes(*length) as usize;
                 if length > GREETING_BYTES_MAX {
-                    return Err(PeerError::Greeting(format!("it has {length} bytes")));
+                    return Err(GreetingError::Unreadable(format!("it has {length} bytes")).into());
                 }
                 if rest.len() >= length {
                     self.received.advance(size_of::<u32>());

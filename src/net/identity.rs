@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -137,13 +138,12 @@ impl Identity {
     pub fn load(dir: &Path, node: &str) -> Result<Self, IdentityError> {
         let read = |name: String| {
             let path = dir.join(name);
-            let text = fs::read_to_string(&path).map_err(|error| IdentityError::Read {
+            let text = fs::File::open(&path).and_then(sterna_wire::text::read);
+            text.map_err(|error| IdentityError::Read {
                 path,
                 why: error.to_string(),
                 advice: read_advice(&error),
-            });
-            // Some editors add a byte order mark.
-            text.map(|text| text.trim_start_matches('\u{feff}').to_owned())
+            })
         };
         let mut identity = Self::from_pem(
             &read("ca.pem".to_owned())?,
@@ -356,8 +356,7 @@ pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
 pub(super) fn key_hash(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let hash = digest(&SHA256, certificate.public_key().raw);
-    let digits = hash.as_ref().iter().map(|byte| format!("{byte:02x}"));
-    Some(digits.collect())
+    Some(HEXLOWER.encode(hash.as_ref()))
 }
 
 fn pem_error(what: &'static str, from: &'static str, error: &pem::Error) -> IdentityError {
@@ -370,10 +369,6 @@ fn pem_error(what: &'static str, from: &'static str, error: &pem::Error) -> Iden
 }
 
 /// The algorithms of all TLS connections of a node.
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum key exchange; see SECURITY.md"
-)]
 pub(super) fn crypto_provider() -> CryptoProvider {
     rustls::crypto::aws_lc_rs::default_provider()
 }

@@ -5,7 +5,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use sterna_core::Feature;
 use sterna_core::node::Message;
 use sterna_core::replicate::RegionMessage;
 
@@ -22,11 +21,11 @@ pub enum Lane {
     Requests,
     /// Changes for other regions.
     Changes,
-    /// Snapshots, and anti-entropy up to cluster version 8.
+    /// Snapshots.
     Bulk,
-    /// Pub/sub messages, subscriber counts and inquiries, none of which the event loop handles. Since cluster version 4.
+    /// Pub/sub messages, subscriber counts and inquiries, none of which the event loop handles.
     Published,
-    /// Statuses and receipts between regions, which must not wait behind the changes. Since cluster version 9.
+    /// Statuses and receipts between regions, which must not wait behind the changes.
     Feedback,
 }
 
@@ -41,15 +40,6 @@ impl Lane {
         Self::Published,
         Self::Bulk,
     ];
-
-    /// Whether a connection has this lane. `cluster_version` is the highest that both nodes know.
-    pub(super) fn is_open_at(self, cluster_version: u16) -> bool {
-        match self {
-            Self::Published => Feature::PubSub.is_in(cluster_version),
-            Self::Feedback => Feature::Streaming.is_in(cluster_version),
-            Self::Control | Self::Consensus | Self::Requests | Self::Changes | Self::Bulk => true,
-        }
-    }
 
     /// The priority of the lane's stream. Lanes of equal priority take turns packet by packet, so none starves another: a backlog may
     /// last for hours, and so may the snapshot that a strong keyspace needs for its quorum.
@@ -127,8 +117,7 @@ pub(super) struct LaneQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// That of the connection, while there is one.
-    cluster_version: Option<u16>,
+    is_connected: bool,
     frames: FrameBuffer,
     messages: usize,
 }
@@ -146,9 +135,8 @@ impl LaneQueue {
     /// Queues a message; never blocks.
     pub(super) fn push(&self, message: &Message) -> Result<(), DropReason> {
         let mut queue = self.lock();
-        let cluster_version = queue.cluster_version.ok_or(DropReason::NotConnected)?;
-        if message.is_left_out_at(cluster_version) {
-            return Ok(());
+        if !queue.is_connected {
+            return Err(DropReason::NotConnected);
         }
 
         if queue.messages >= self.messages_max || queue.frames.len() >= self.bytes_max {
@@ -178,12 +166,11 @@ impl LaneQueue {
         }
     }
 
-    /// Starts with an empty queue, for a connection of this cluster version.
-    pub(super) fn open(&self, cluster_version: u16) {
+    /// Starts with an empty queue, for a new connection.
+    pub(super) fn open(&self) {
         *self.lock() = QueueState {
-            cluster_version: Some(cluster_version),
-            frames: FrameBuffer::at_version(cluster_version),
-            messages: 0,
+            is_connected: true,
+            ..QueueState::default()
         };
     }
 
@@ -211,7 +198,7 @@ mod tests {
     async fn queue_is_bounded_and_closes() {
         let queue = LaneQueue::new(1 << 20, 2);
         assert_eq!(queue.push(&message()), Err(DropReason::NotConnected));
-        queue.open(sterna_core::CLUSTER_VERSION);
+        queue.open();
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Ok(()));
         assert_eq!(queue.push(&message()), Err(DropReason::QueueFull));

@@ -36,7 +36,7 @@ mod tests;
 
 pub use certs::{CertError, Pem, Subject, make_ca, make_certificate, make_node, read_certificate};
 pub use config::{NetConfig, NetEvent, NetStats, PeerInfo, ReceivePermit};
-pub use greeting::Greeter;
+pub use greeting::{Greeter, GreetingError};
 pub use https::{AdminCertificate, AdminError, HttpTls, Sni};
 pub use identity::{Expiries, Identity, IdentityError, PeerName};
 pub use lane::Lane;

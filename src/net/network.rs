@@ -84,10 +84,7 @@ impl Network {
         peers: BTreeMap<NodeId, PeerInfo>,
         greeter: Arc<dyn Greeter>,
     ) -> Result<(Self, mpsc::Receiver<NetEvent>), NetworkError> {
-        let trusted = Arc::new(TrustedPeers::with_greeter(
-            &config.cluster,
-            Arc::clone(&greeter),
-        ));
+        let trusted = Arc::new(TrustedPeers::of_node(&config.cluster));
         let endpoint_config = endpoint(&identity);
         check_name(&config, &identity)?;
         let tls = Tls::new(identity, Arc::clone(&trusted), config.cluster_version)?;

@@ -176,11 +176,7 @@ impl Peer {
         self.last_address.send_replace(Some(address));
         let before = self.lock().connection.replace(connection.clone());
         debug_assert!(before.is_none(), "connections with a peer do not overlap");
-        let cluster_version = common_version(connection);
-        let lanes = Lane::ALL
-            .into_iter()
-            .filter(|lane| lane.is_open_at(cluster_version));
-        lanes.for_each(|lane| self.lane(lane).open(cluster_version));
+        self.lanes.iter().for_each(LaneQueue::open);
     }
 
     /// Forgets the current connection, and drops the queued messages.

@@ -22,13 +22,13 @@ use rustls::{
 };
 use tokio::sync::watch;
 
-use sterna_core::{FIRST_CLUSTER_VERSION, NodeId};
+use sterna_core::{CLUSTER_VERSION_MIN, NodeId};
 
 use super::config::PeerInfo;
-use super::greeting::Greeter;
 use super::identity::{Expiries, Identity, PeerName, crypto_provider, key_hash};
 
-/// Prefix of the ALPN protocols. A node offers one for each cluster version that it supports, and TLS picks the highest common one.
+/// Prefix of the ALPN protocols. A node offers one for each cluster version, and TLS picks the highest common one. It also offers those
+/// that it refuses, because only a complete handshake lets it tell an older program why.
 const PROTOCOL: &str = "sterna/";
 /// The protocol of the probes of `sterna doctor`.
 const PROBE_PROTOCOL: &str = "sterna-doctor/1";
@@ -36,7 +36,7 @@ const PROBE_PROTOCOL: &str = "sterna-doctor/1";
 pub(super) const NOT_IN_TOPOLOGY: &str = "not in this node's topology";
 
 fn protocols(cluster_version: u16) -> Vec<Vec<u8>> {
-    let versions = (FIRST_CLUSTER_VERSION..=cluster_version).rev();
+    let versions = (1..=cluster_version).rev();
     let name = |version| format!("{PROTOCOL}{version}").into_bytes();
     versions.map(name).collect()
 }
@@ -44,7 +44,7 @@ fn protocols(cluster_version: u16) -> Vec<Vec<u8>> {
 /// The highest cluster version that both sides of a connection know.
 pub(super) fn common_version(connection: &Connection) -> u16 {
     let version = protocol(connection).and_then(|name| name.strip_prefix(PROTOCOL)?.parse().ok());
-    version.unwrap_or(FIRST_CLUSTER_VERSION)
+    version.unwrap_or_default()
 }
 
 /// Whether a doctor has opened this connection, and not a node.
@@ -71,7 +71,7 @@ fn protocol(connection: &Connection) -> Option<String> {
 /// A peer does not support the cluster version. Both sides log this.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the upgrade to cluster version {cluster_version} is finished, but node `{node}` supports only versions up to {known}: start a later release there"
+    "the cluster version is at least {cluster_version}, but node `{node}` supports only versions up to {known}: stop it, and start the release of the other nodes there. See docs/upgrading.md"
 )]
 pub(super) struct VersionError {
     node: String,
@@ -123,8 +123,8 @@ pub(super) struct TrustedPeers {
     revoked: watch::Sender<BTreeSet<String>>,
     /// The cluster version, which all peers must support.
     cluster_version: AtomicU16,
-    /// A doctor has none.
-    greeter: Option<Arc<dyn Greeter>>,
+    /// Whether nodes that the topology lacks may greet. A doctor hears no greetings.
+    hears_unlisted: bool,
 }
 
 impl TrustedPeers {
@@ -134,21 +134,17 @@ impl TrustedPeers {
             peers: ArcSwap::default(),
             removed: ArcSwap::default(),
             revoked: watch::Sender::default(),
-            cluster_version: AtomicU16::new(FIRST_CLUSTER_VERSION),
-            greeter: None,
+            cluster_version: AtomicU16::new(CLUSTER_VERSION_MIN),
+            hears_unlisted: false,
         }
     }
 
-    /// For a node, which may let unlisted nodes greet.
-    pub(super) fn with_greeter(cluster: &str, greeter: Arc<dyn Greeter>) -> Self {
+    /// For a node, which lets unlisted nodes greet.
+    pub(super) fn of_node(cluster: &str) -> Self {
         Self {
-            greeter: Some(greeter),
+            hears_unlisted: true,
             ..Self::new(cluster)
         }
-    }
-
-    fn hears_unlisted(&self) -> bool {
-        self.greeter.as_ref().is_some_and(|it| it.hears_unlisted())
     }
 
     pub(super) fn set_version(&self, cluster_version: u16) {
@@ -290,7 +286,17 @@ impl Tls {
         trusted: Arc<TrustedPeers>,
         cluster_version: u16,
     ) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(crypto_provider());
+        Self::with_provider(crypto_provider(), identity, trusted, cluster_version)
+    }
+
+    /// Tests pass the algorithms of other releases.
+    pub(super) fn with_provider(
+        provider: CryptoProvider,
+        identity: Identity,
+        trusted: Arc<TrustedPeers>,
+        cluster_version: u16,
+    ) -> Result<Self, rustls::Error> {
+        let provider = Arc::new(provider);
         let credentials = Credentials::new(identity, &provider, &trusted, cluster_version)?;
         Ok(Self {
             cluster_version,
@@ -445,7 +451,7 @@ impl ClientCertVerifier for AcceptVerifier {
             // This node's doctor. Anybody else with this name is refused after the handshake.
             Err(CertificateError::Unknown { name }) if name == self.own_name => Ok(verified),
             // It may know more than this node's file does. It is refused after its greeting.
-            Err(CertificateError::Unknown { .. }) if self.trusted.hears_unlisted() => Ok(verified),
+            Err(CertificateError::Unknown { .. }) if self.trusted.hears_unlisted => Ok(verified),
             Err(error) => Err(name_error(error)),
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
 
 use super::keyspaces::UNDO_MAX_MS;
 use super::{ChangeEntry, ChangeError, KeptDefaults, MergePolicy, Revision, Topology};
@@ -16,7 +15,7 @@ pub enum Permission {
     Read,
     /// Write keys, flush databases, and change or drop tables.
     Write,
-    /// Write keys and items, and nothing else. Since cluster version 9.
+    /// Write keys and items, and nothing else.
     #[serde(rename = "write-data")]
     WriteData,
     /// Everything, also the topology and other tokens.
@@ -161,7 +160,6 @@ impl Revision {
                 let topology = self.topology()?;
                 if let Some(revoked) = revision.tokens.remove(name)
                     && revoked.keyspace.is_none()
-                    && Feature::KeptDefaults.is_in(self.cluster_version)
                     && let Some(keyspace) = revoked.redis_keyspace(&topology)
                 {
                     revision.kept_defaults.remember(name, keyspace);
@@ -187,7 +185,6 @@ impl Revision {
         if self.tokens.get(name) != Some(&old) {
             return refuse("was changed or revoked meanwhile: look at it again");
         }
-        self.check_permissions(&token)?;
 
         // A new secret must not open a keyspace that has only taken the name of the token's own.
         let mut dropped = old.dropped_keyspaces.clone();
@@ -246,13 +243,6 @@ impl Revision {
         entries.rfind(|entry| entry.changes.iter().any(restricts))
     }
 
-    fn check_permissions(&self, token: &AccessToken) -> Result<(), ChangeError> {
-        if token.permissions.contains(&Permission::WriteData) {
-            self.require(Feature::DataPermission, "the permission `write-data`")?;
-        }
-        Ok(())
-    }
-
     /// Checks the keyspaces of a new token, and fixes its default one.
     fn checked_token(
         &self,
@@ -260,12 +250,8 @@ impl Revision {
         mut token: AccessToken,
     ) -> Result<AccessToken, ChangeError> {
         let refuse = |why: String| Err(ChangeError::Impossible(why));
-        self.check_permissions(&token)?;
-        if !token.other_keyspaces.is_empty() {
-            self.require(Feature::TokenKeyspaces, "a token with several keyspaces")?;
-            if token.keyspace.is_none() {
-                return refuse("a token with `other_keyspaces` needs a `keyspace`".to_owned());
-            }
+        if !token.other_keyspaces.is_empty() && token.keyspace.is_none() {
+            return refuse("a token with `other_keyspaces` needs a `keyspace`".to_owned());
         }
         let topology = self.topology()?;
         let is_redis = |keyspace: &&str| topology.redis_keyspace(keyspace).is_some();
@@ -286,7 +272,7 @@ impl Revision {
             }
             Some(given) => Some(given),
             None if token.keyspace.is_some() => token.keyspaces().find(is_redis),
-            None if is_redis(&name) => self.keyspace_of_namesake(name).filter(is_redis),
+            None if is_redis(&name) => Some(self.keyspace_of_namesake(name)).filter(is_redis),
             None => None,
         };
         let Some(default) = default.map(str::to_owned) else {
@@ -294,28 +280,19 @@ impl Revision {
         };
 
         // A choice is stored even if it is the cluster's default, so that the token never follows that elsewhere.
-        let is_chosen = given.is_some()
-            && token.keyspace.is_none()
-            && Feature::KeptDefaults.is_in(self.cluster_version);
+        let is_chosen = given.is_some() && token.keyspace.is_none();
         if is_chosen || token.redis_keyspace(&topology) != Some(&default) {
-            self.require(
-                Feature::TokenKeyspaces,
-                &format!("a token that leads to `{default}` without `--keyspace {default}`"),
-            )?;
             token.default_keyspace = Some(default);
         }
         Ok(token)
     }
 
-    /// Where a new token for all keyspaces leads if a Redis keyspace has its name. `None` is the cluster's default.
-    fn keyspace_of_namesake<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        match self.kept_defaults.former_keyspace(name) {
-            // The clients of the revoked token have their data there.
-            Some(former) => Some(former),
-            None if self.has_defaults_of_version_7() => None,
-            // Clients give the token's name as their user name, so they mean that keyspace.
-            None => Some(name),
-        }
+    /// Where a new token for all keyspaces leads if a Redis keyspace has its name.
+    ///
+    /// Clients give the token's name as their user name, so they mean that keyspace. But those of a revoked token have their data where
+    /// that led.
+    fn keyspace_of_namesake<'a>(&'a self, name: &'a str) -> &'a str {
+        self.kept_defaults.former_keyspace(name).unwrap_or(name)
     }
 
     /// The tokens after a change of the topology, and what is remembered about them.
@@ -327,7 +304,7 @@ impl Revision {
         before: &Topology,
         next: &Topology,
         entry: &ChangeEntry,
-    ) -> Result<(BTreeMap<String, AccessToken>, KeptDefaults), ChangeError> {
+    ) -> (BTreeMap<String, AccessToken>, KeptDefaults) {
         let mut tokens = self.tokens.clone();
         self.bind_tokens(&mut tokens, next);
 
@@ -336,19 +313,11 @@ impl Revision {
             before.keyspace_named(keyspace).is_none() && next.redis_keyspace(keyspace).is_some()
         };
 
-        // Revoking a token and then creating a keyspace of its name hands the name over to that keyspace. With a file, the release of
-        // version 7 did not.
-        if entry.is_by_command() || !self.has_defaults_of_version_7() {
-            let names = next.keyspaces.iter().map(|it| it.name.as_str());
-            for name in names.filter(|it| is_new(it) && !tokens.contains_key(*it)) {
-                kept.forget(name);
-            }
+        // Revoking a token and then creating a keyspace of its name hands the name over to that keyspace.
+        let names = next.keyspaces.iter().map(|it| it.name.as_str());
+        for name in names.filter(|it| is_new(it) && !tokens.contains_key(*it)) {
+            kept.forget(name);
         }
-
-        // Version 8 could not remember the way back, so its tokens stay, as they did in its release.
-        let can_remember = Feature::KeptDefaults.is_in(self.cluster_version);
-        let may_follow =
-            !entry.is_by_command() && (can_remember || self.has_defaults_of_version_7());
 
         for (name, token) in tokens.iter_mut().filter(|(_, it)| it.follows_default()) {
             let mut wanted = before.default_keyspace().map(|it| it.name.as_str());
@@ -363,34 +332,12 @@ impl Revision {
                 continue;
             };
 
-            // Version 7 can store nothing, so there tokens also follow an abort back.
-            let is_left = next.keyspace_named(wanted).is_none() || !can_remember;
-            if !may_follow || !is_left {
-                token.default_keyspace = self.default_to_store(name, wanted, next)?;
-            } else if can_remember {
+            if !entry.is_by_command() && next.keyspace_named(wanted).is_none() {
                 kept.remember(name, wanted);
+            } else if next.default_keyspace().is_none_or(|it| it.name != wanted) {
+                token.default_keyspace = Some(wanted.to_owned());
             }
         }
-        Ok((tokens, kept))
-    }
-
-    /// The `default_keyspace` with which a token for all keyspaces leads to `keyspace` in the topology `next`.
-    fn default_to_store(
-        &self,
-        token: &str,
-        keyspace: &str,
-        next: &Topology,
-    ) -> Result<Option<String>, ChangeError> {
-        match next.default_keyspace() {
-            Some(default) if default.name == keyspace => Ok(None),
-            None if !Feature::TokenKeyspaces.is_in(self.cluster_version) => Ok(None),
-            Some(_) | None => {
-                self.require(
-                    Feature::TokenKeyspaces,
-                    &format!("another default keyspace without moving the token `{token}` there"),
-                )?;
-                Ok(Some(keyspace.to_owned()))
-            }
-        }
+        (tokens, kept)
     }
 }

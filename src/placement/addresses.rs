@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use sterna_core::{NodeId, RegionId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::old_names::without_old_limits;
 use super::raw::RawTopology;
 use super::{NodeDescriptor, Topology, TopologyError};
 
@@ -105,8 +104,7 @@ pub(super) fn move_nodes(
     other: &Topology,
     is_moved: impl Fn(NodeId) -> bool,
 ) -> Result<String, TopologyError> {
-    let text = text.trim_start_matches('\u{feff}');
-    let Ok(raw) = toml::from_str::<RawTopology>(&without_old_limits(text)) else {
+    let Ok(raw) = toml::from_str::<RawTopology>(text) else {
         return Ok(text.to_owned());
     };
     let mut replaced = BTreeMap::new();
@@ -148,7 +146,7 @@ pub fn keep_addresses(
 mod tests {
     use super::*;
     use crate::Revision;
-    use crate::tests::{GOOD, at, change};
+    use crate::tests::{GOOD, change};
 
     fn with_region_peer(text: &str, node: &str) -> String {
         let id = format!("id = \"{node}\"\n");
@@ -173,20 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn region_peer_waits_for_version_8() {
-        let text = with_region_peer(GOOD, "us-1");
-        let at_7 = |text| {
-            Revision::first("f", text)
-                .unwrap()
-                .at_version(7, 1)
-                .unwrap()
-        };
-        assert!(!at_7(&text).text.contains("region_peer"));
-        let refused = change(&at_7(GOOD), &text).unwrap_err().to_string();
-        assert!(refused.contains("needs cluster version 8"), "{refused}");
-        let changed = change(&at_7(GOOD).raise(8, at(1)), &text).unwrap();
+    fn a_new_region_peer_is_a_change() {
+        let first = Revision::first("f", GOOD).unwrap();
+        let changed = change(&first, &with_region_peer(GOOD, "us-1")).unwrap();
         assert_eq!(
-            changed.history[1].changes,
+            changed.history[0].changes,
             ["change node us-1: region_peer none -> localhost:1"]
         );
     }
@@ -197,14 +186,11 @@ mod tests {
         let nodes: Vec<NodeId> = present.nodes().map(|node| node.id).collect();
         let mut next = present.clone();
         next.move_ports(1);
-        // With an old limit, a byte order mark and CRLF line endings.
-        let old = GOOD.replace("[limits]\n", "[limits]\n  silence_max_ms = 1500 # \u{fc}\n");
+        // With a comment, a byte order mark and CRLF line endings.
+        let old = GOOD.replace("[limits]\n", "[limits] # \u{fc}\n");
         let old = format!("\u{feff}{old}").replace('\n', "\r\n");
         let moved = move_nodes(&old, &next, |_| true).unwrap();
-        assert!(
-            moved.contains("silence_max_ms = 1500 # \u{fc}\r\n"),
-            "{moved}"
-        );
+        assert!(moved.contains("[limits] # \u{fc}\r\n"), "{moved}");
         let (text, kept) = keep_addresses("f", &moved, &present, |id| id == nodes[0]).unwrap();
         assert_eq!(kept, [present.nodes().next().unwrap().name.clone()]);
         let found = Topology::parse("f", &text).unwrap();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::revision::{ChangeEntry, HISTORY_MAX, Revision};
@@ -14,7 +13,7 @@ const ANCESTORS_MAX: usize = 10_000;
 /// The changes that have led to a revision.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ancestry {
-    /// For each of the latest epochs, the time in milliseconds. Earlier releases record nothing else.
+    /// For each of the latest epochs, the time in milliseconds. Revisions that were stored before cluster version 9 have nothing else.
     pub(crate) times: BTreeMap<u64, u64>,
     /// See [`Revision::ancestors`].
     pub(crate) hashes: Vec<u32>,
@@ -28,10 +27,6 @@ impl Revision {
 
     /// Records the change that has led to this revision.
     pub(super) fn add_ancestor(&mut self, entry: &ChangeEntry) {
-        if !Feature::Greetings.is_in(self.cluster_version) {
-            return;
-        }
-
         if self.ancestors.len() >= ANCESTORS_MAX {
             self.ancestors.remove(0);
         }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Feature, NodeId};
+use sterna_core::NodeId;
 
 use crate::{Revision, Topology};
 
@@ -53,10 +53,6 @@ impl Revision {
     /// `in_place` has the machines that run at the topology's addresses. Each counts from an epoch that it has stored, so that it cannot
     /// become its own twin if it is moved next.
     pub fn note_nodes_in_place<'a>(&mut self, in_place: impl IntoIterator<Item = (&'a str, u64)>) {
-        if !Feature::Twins.is_in(self.cluster_version) {
-            return;
-        }
-
         let Announcements { epochs, awaited } = &mut self.announcements;
         for (name, epoch) in in_place {
             if epoch > 0 && !awaited.contains(name) && !self.removed.contains(name) {
@@ -67,11 +63,9 @@ impl Revision {
 
     /// Notes that the node has announced its addresses in this revision.
     pub(crate) fn note_announcement(&mut self, name: &str) {
-        if Feature::Twins.is_in(self.cluster_version) {
-            let Announcements { epochs, awaited } = &mut self.announcements;
-            epochs.insert(name.to_owned(), self.epoch);
-            awaited.remove(name);
-        }
+        let Announcements { epochs, awaited } = &mut self.announcements;
+        epochs.insert(name.to_owned(), self.epoch);
+        awaited.remove(name);
     }
 
     /// The announcements after an operator's change of the topology.
@@ -81,10 +75,8 @@ impl Revision {
         after.epochs.retain(|name, _| stays(name));
         after.awaited.retain(stays);
 
-        if Feature::Twins.is_in(self.cluster_version) {
-            let moved = next.nodes().filter(|it| before.has_moved(it.id, next));
-            after.awaited.extend(moved.map(|it| it.name.clone()));
-        }
+        let moved = next.nodes().filter(|it| before.has_moved(it.id, next));
+        after.awaited.extend(moved.map(|it| it.name.clone()));
         after
     }
 }
@@ -94,9 +86,9 @@ mod tests {
     use super::*;
     use crate::tests::{GOOD, at};
 
-    fn first(cluster_version: u16) -> Revision {
+    fn first() -> Revision {
         let first = Revision::first("f", GOOD).unwrap();
-        first.raise(cluster_version, at(1))
+        first.raise(sterna_core::CLUSTER_VERSION, at(1))
     }
 
     fn moved_text() -> String {
@@ -107,7 +99,7 @@ mod tests {
     fn only_a_machine_at_other_addresses_that_has_missed_the_announcement_is_replaced() {
         let node = NodeId::of("us-1");
         let [old, new] = [GOOD, &moved_text()].map(|text| Topology::parse("f", text).unwrap());
-        let moved = first(11).move_node(node, &new, at(2)).unwrap();
+        let moved = first().move_node(node, &new, at(2)).unwrap();
 
         assert!(moved.successor(node, &old, 1).is_some());
         assert_eq!(moved.successor(node, &new, 1), None);
@@ -115,21 +107,11 @@ mod tests {
     }
 
     #[test]
-    fn earlier_cluster_versions_store_no_announcement() {
-        let new = Topology::parse("f", &moved_text()).unwrap();
-        let moved = first(10).move_node(NodeId::of("us-1"), &new, at(2));
-        let applied = first(10).change("f", &moved_text(), at(2), |_| false);
-
-        assert!(moved.unwrap().announcements.is_empty());
-        assert!(applied.unwrap().announcements.is_empty());
-    }
-
-    #[test]
     fn addresses_from_an_operator_replace_nobody_until_a_machine_announces_them() {
         let node = NodeId::of("us-1");
         let [old, new] = [GOOD, &moved_text()].map(|text| Topology::parse("f", text).unwrap());
 
-        let applied = first(11).change("f", &moved_text(), at(2), |_| false);
+        let applied = first().change("f", &moved_text(), at(2), |_| false);
         let applied = applied.unwrap();
         assert!(applied.awaits_announcement("us-1"));
         assert_eq!(applied.successor(node, &old, 1), None);

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{Duration, Eviction, FIRST_CLUSTER_VERSION, NodeId, PartitionId, RegionId};
+use sterna_core::{Duration, Eviction, NodeId, PartitionId, RegionId};
 
-use super::{Cap, CapChange, Keyspace, Placement, Topology, layout};
+use super::{Cap, CapChange, Keyspace, Placement, Topology};
 
 /// One event loop drives all replicas of a node, so each one delays the requests of all keyspaces a little.
 const NODE_REPLICAS_MAX: usize = 5_000;
@@ -214,30 +214,6 @@ impl Topology {
             &next.default_keyspace()?.name,
         );
         (before != after).then_some((before, after))
-    }
-
-    /// Checks that no partition keeps half of its replicas on working nodes that leave: see [`Self::drains_zones`].
-    pub(super) fn check_drained(&self, is_working: impl Fn(NodeId) -> bool) -> Result<(), String> {
-        let leaving = self
-            .nodes()
-            .filter(|node| node.weight == 0 && is_working(node.id));
-        let leaving: Vec<NodeId> = leaving.map(|node| node.id).collect();
-        let Some(any) = leaving.first().filter(|_| !self.drains_zones) else {
-            return Ok(());
-        };
-        for keyspace in layout(self, 0, FIRST_CLUSTER_VERSION, *any)
-            .keyspaces
-            .values()
-        {
-            for (region, nodes) in keyspace.replicas.values().flatten() {
-                let lost = nodes.iter().filter(|node| leaving.contains(node)).count();
-                if lost > 0 && 2 * lost >= nodes.len() && !keyspace.closing.contains(region) {
-                    return Err("below cluster version 8, partitions would lose their majority with these nodes: remove one node at a \
-                         time, or type `sterna upgrade finish` first".to_owned());
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Describes the changes to another topology, one in each line.
@@ -494,7 +470,7 @@ impl Topology {
         for keyspace in next.keyspaces.iter().filter(is_new) {
             let name = &keyspace.name;
             lines.push(format!(
-                "keyspace {name} begins to work when a majority of its replicas is up. Below cluster version 11, it needs all nodes of the cluster"
+                "keyspace {name} begins to work when a majority of its replicas is up"
             ));
         }
         lines.extend(self.consequences_of_confinement(next));

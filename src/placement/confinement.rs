@@ -83,7 +83,7 @@ mod tests {
     use std::fmt::Write as _;
 
     use serde_json::json;
-    use sterna_core::{CLUSTER_VERSION, Feature, NodeId};
+    use sterna_core::{CLUSTER_VERSION, NodeId};
 
     use super::*;
     use crate::tests::change;
@@ -170,18 +170,6 @@ mod tests {
 
         let grown = first(&format!("{CONFINED}\ngeneration = 3\nfirst_id = 7"));
         assert_eq!(seeing(&grown), "ab");
-    }
-
-    #[test]
-    fn the_option_waits_for_its_version() {
-        let earlier = Feature::Confinement.cluster_version() - 1;
-        for options in [CONFINED, "regions = ['a', 'b']\nconfined = false"] {
-            let refusal = change(&first("").with_version(earlier), &text(options)).unwrap_err();
-            assert!(refusal.to_string().contains("`sterna upgrade finish`"));
-
-            let deferred = first(options).at_version(earlier, 1).unwrap();
-            assert!(deferred.topology_version() <= earlier);
-        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::ops::Range;
 use toml_edit::visit::{Visit, visit_table_like_kv};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, Value};
 
-use super::{TopologyError, units};
+use super::{TopologyError, migrate, units};
 
 const FOUNDED: &str = "founded";
 
@@ -114,11 +114,17 @@ impl fmt::Display for Document {
     }
 }
 
-/// The sizes and times that a file writes as strings: their places, and their values in the unit that the option's name has.
+/// The sizes and times that a file writes as strings: their places, and their values in the unit that the option's name has. Old limits
+/// are among the mistakes.
 struct Quantities(Vec<(Range<usize>, Result<String, String>)>);
 
 impl<'a> Visit<'a> for Quantities {
     fn visit_table_like_kv(&mut self, option: &'a str, item: &'a Item) {
+        if let Some((refusal, span)) = migrate::refusal_of(option).zip(item.span()) {
+            self.0.push((span, Err(refusal)));
+            return;
+        }
+
         let Some((text, span)) = item.as_str().zip(item.span()) else {
             return visit_table_like_kv(self, option, item);
         };
@@ -135,7 +141,7 @@ impl<'a> Visit<'a> for Quantities {
     }
 }
 
-/// The place of `founded` with its comment, and what replaces it. Only earlier releases need that option, and no cluster stores it.
+/// The place of `founded` with its comment, and what replaces it. Only the previous release needs that option, and no cluster stores it.
 fn founded_line(table: &Table, text: &str) -> Option<(Range<usize>, Result<String, String>)> {
     let (key, item) = table.get_key_value(FOUNDED)?;
     let start = key.span()?.start;
@@ -149,7 +155,7 @@ fn founded_line(table: &Table, text: &str) -> Option<(Range<usize>, Result<Strin
     Some((start..start + line.len(), replacement))
 }
 
-/// Makes a file readable for nodes of all releases: sizes and times lose their units, and `founded` goes. Lines keep their numbers.
+/// Gives a file the form in which it is stored: sizes and times lose their units, and `founded` goes. Lines keep their numbers.
 pub(super) fn without_units(file: &str, text: &str) -> Result<String, TopologyError> {
     let mut found = Quantities(Vec::new());
     // The caller reports errors of syntax.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sterna_core::node::DiskId;
-use sterna_core::{Feature, KeyspaceId, NodeId};
+use sterna_core::{KeyspaceId, NodeId};
 
 use super::{Revision, TopologyError};
 
@@ -21,7 +21,7 @@ impl Revision {
     ) -> Result<(), TopologyError> {
         // A change is complete when its new keyspaces work, so these need no founders any more.
         self.founders.clear();
-        if self.unfinished.is_empty() || !Feature::NamedFounders.is_in(self.cluster_version) {
+        if self.unfinished.is_empty() {
             return Ok(());
         }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::growth::{Decision, Growth};
-use sterna_core::{Feature, KeyspaceId, PartitionId, RegionId};
+use sterna_core::{KeyspaceId, PartitionId, RegionId};
 
 use super::document::Document;
 use super::{ChangeEntry, ChangeError, Keyspace, Revision, Topology, TopologyError};
@@ -141,7 +141,6 @@ impl Revision {
         let refuse = |why: &str| {
             ChangeError::Impossible(format!("keyspace `{}` {why}", name.escape_debug()))
         };
-        self.require(Feature::Growth, "a keyspace that grows")?;
         self.check_no_growth()?;
         let before = self.topology()?;
         let keyspace = before

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Eviction, Feature};
+use sterna_core::Eviction;
 
-use super::{Keyspace, Revision, Topology};
+use super::{Keyspace, Topology};
 
 /// Scripts may give each token a new name, so the oldest names must be forgotten.
 const NAMES_MAX: usize = 1_000;
 
-/// A part of the [`Revision`]. It is empty below cluster version 9, because earlier releases reject it.
+/// A part of the [`Revision`](crate::Revision).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeptDefaults {
-    /// See [`Revision::has_defaults_of_version_7`].
+    /// It has no effect here. Stored revisions have it, and the previous release needs it after a roll-back.
     skipped_version_8: bool,
     /// The oldest comes first.
     former_keyspaces: Vec<FormerKeyspace>,
@@ -31,32 +31,6 @@ struct FormerKeyspace {
     keyspace: String,
 }
 
-impl Revision {
-    /// Whether the cluster has never had version 8, and began before it. The release of that version changed two defaults: a new token
-    /// leads to the keyspace of its name, and HTTPS clients without a server name get the node's certificate.
-    pub fn has_defaults_of_version_7(&self) -> bool {
-        self.cluster_version <= 7 || self.kept_defaults.skipped_version_8
-    }
-
-    /// What the cluster remembers after an upgrade to `cluster_version`.
-    pub(super) fn kept_defaults_at(&self, cluster_version: u16) -> KeptDefaults {
-        let mut kept = self.kept_defaults.clone();
-        if !Feature::KeptDefaults.is_in(cluster_version) {
-            return kept;
-        }
-
-        kept.skipped_version_8 = self.has_defaults_of_version_7();
-        // Each revision was parsed when it was made or read.
-        if self.cluster_version == 8
-            && let Ok(topology) = self.topology()
-        {
-            let caches = topology.keyspaces.iter().filter(|it| is_cache(it));
-            kept.whole_sets = caches.map(|it| it.first_id.0).collect();
-        }
-        kept
-    }
-}
-
 fn is_cache(keyspace: &Keyspace) -> bool {
     keyspace
         .capacity
@@ -64,10 +38,10 @@ fn is_cache(keyspace: &Keyspace) -> bool {
 }
 
 impl KeptDefaults {
-    /// For a cluster that had a low version only because nodes were absent at its first write.
-    pub fn forget_earlier_versions(&mut self) {
-        self.skipped_version_8 = false;
-        self.whole_sets.clear();
+    /// Makes `whole_sets` the default of the present caches.
+    pub(super) fn keep_whole_sets(&mut self, topology: &Topology) {
+        let caches = topology.keyspaces.iter().filter(|it| is_cache(it));
+        self.whole_sets = caches.map(|it| it.first_id.0).collect();
     }
 
     /// Fills in the options that the file leaves open.

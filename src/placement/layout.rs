@@ -32,7 +32,7 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
     let topology = &topology.including_copy();
     let placement = Placement::new(topology);
     let region = placement.region_of(me).unwrap_or(RegionId(0));
-    let convert = |it| keyspace(topology, cluster_version, &placement, it);
+    let convert = |it| keyspace(topology, &placement, it);
     let keyspaces = topology.keyspaces.iter().map(|it| (it.id, convert(it)));
     let limits = &topology.limits;
     Layout {
@@ -69,18 +69,12 @@ pub fn layout(topology: &Topology, epoch: u64, cluster_version: u16, me: NodeId)
     }
 }
 
-fn keyspace(
-    topology: &Topology,
-    cluster_version: u16,
-    placement: &Placement,
-    keyspace: &topology::Keyspace,
-) -> Keyspace {
+fn keyspace(topology: &Topology, placement: &Placement, keyspace: &topology::Keyspace) -> Keyspace {
     let kept = keyspace.conflicts_kept.unwrap_or(Duration::ZERO);
     let rules = Rules {
         has_siblings: keyspace.merge == MergePolicy::Siblings,
         siblings_max: u32::try_from(topology.limits.siblings_max).unwrap_or(u32::MAX),
-        siblings_bytes_max: u32::try_from(topology.siblings_bytes_max(cluster_version))
-            .unwrap_or(u32::MAX),
+        siblings_bytes_max: u32::try_from(topology.siblings_bytes_max()).unwrap_or(u32::MAX),
         conflicts_kept_s: u32::try_from(kept.as_secs()).unwrap_or(u32::MAX),
     };
     let replicas = keyspace.partitions(topology.partitions).map(|index| {
@@ -125,12 +119,7 @@ fn metadata(topology: &Topology) -> Keyspace {
     let wanted = Token::of(METADATA_KEY).partition_index(topology.partitions);
     let replicas = (0..topology.partitions).map(|index| {
         let regions = topology.regions.iter().filter(|_| index == wanted);
-        let nodes = regions.map(|region| {
-            (
-                region.id,
-                Placement::metadata_nodes(topology, region, index),
-            )
-        });
+        let nodes = regions.map(|region| (region.id, Placement::metadata_nodes(region, index)));
         (index, nodes.collect())
     });
     Keyspace {

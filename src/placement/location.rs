@@ -101,7 +101,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::{Revision, Topology};
+    use crate::Topology;
 
     fn file(name: &str, location: &str) -> String {
         format!(
@@ -142,14 +142,6 @@ mod tests {
                 "{error}"
             );
         }
-    }
-
-    #[test]
-    fn a_location_waits_until_no_node_has_an_earlier_release() {
-        let first = Revision::first("f", &file("r", "location = [1, 2]")).unwrap();
-        let during = first.at_version(6, 6).unwrap();
-        assert!(!during.text.contains("location"));
-        assert!(during.with_version(7).text.contains("location"));
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Tests of keyspaces with their own `partitions`: their options, cluster versions, changes and replicas.
+//! Tests of keyspaces with their own `partitions`: their options, changes and replicas.
 
 use std::fmt::Write as _;
 
-use sterna_core::{Capacity, Duration, Eviction, Feature, NodeId, RegionId};
+use sterna_core::{Capacity, Duration, Eviction, NodeId, RegionId};
 
 use super::tests::change;
 use super::{Placement, Revision, Topology, layout};
@@ -33,8 +33,7 @@ fn with_cluster_port(text: &str) -> String {
 }
 
 fn first(text: &str) -> Revision {
-    let revision = Revision::first("file", text).unwrap();
-    revision.with_version(Feature::Partitions.cluster_version())
+    Revision::first("file", text).unwrap()
 }
 
 #[test]
@@ -83,26 +82,6 @@ fn mistakes_are_refused_at_their_line() {
         let error = Topology::parse("file", &text).unwrap_err();
         assert!(error.message.contains(words), "{mistake}: {error}");
         assert_eq!(error.line, text.lines().count(), "{mistake}: {error}");
-    }
-}
-
-#[test]
-fn partitions_and_cluster_ports_wait_for_their_version() {
-    let (old, cluster_version) = (
-        text(1, "merge = 'redis'"),
-        Feature::Partitions.cluster_version(),
-    );
-    let earlier = Revision::first("file", &old).unwrap();
-    assert_eq!(earlier.cluster_version, Feature::Redis.cluster_version());
-    let http = text(1, "merge = 'lww'\npartitions = 2");
-    for new in [text(1, REDIS), http, with_cluster_port(&old)] {
-        let file = Revision::first("file", &new).unwrap();
-        assert_eq!(file.cluster_version, cluster_version);
-        let deferred = file.clone().at_version(cluster_version - 1, 1).unwrap();
-        assert!(deferred.topology_version() < cluster_version);
-        assert_eq!(deferred.with_version(cluster_version), file);
-        let refusal = change(&earlier, &new).unwrap_err().to_string();
-        assert!(refusal.contains("`sterna upgrade finish`"), "{refusal}");
     }
 }
 
@@ -181,26 +160,4 @@ fn other_keyspaces_stay_where_they_are() {
         replicas.collect::<Vec<_>>()
     });
     assert_eq!(with, without);
-}
-
-#[test]
-fn options_wait_for_their_versions() {
-    for (feature, option) in [
-        (Feature::CausalOrder, "causal = true"),
-        (Feature::OrderedLists, "ordered_lists = true"),
-        (Feature::RefuseAfter, "refuse_after_s = 2"),
-        (Feature::RefuseAfter, "refuse_after_s = 30"),
-    ] {
-        let cluster_version = feature.cluster_version();
-        let earlier = first(&text(1, REDIS)).with_version(cluster_version - 1);
-        let newer = text(1, &format!("{REDIS}\n{option}"));
-
-        let refusal = change(&earlier, &newer).unwrap_err().to_string();
-        assert!(refusal.contains("`sterna upgrade finish`"), "{refusal}");
-        change(&earlier.with_version(cluster_version), &newer).unwrap();
-
-        let file = Revision::first("file", &newer).unwrap();
-        let deferred = file.at_version(cluster_version - 1, 1).unwrap();
-        assert!(deferred.topology_version() < cluster_version);
-    }
 }

@@ -32,7 +32,7 @@ impl Placement {
         let mut partitions: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         let mut rankings = Vec::new();
         for region in &topology.regions {
-            let ranked = (0..topology.partitions).map(|index| rank(topology, region, index));
+            let ranked = (0..topology.partitions).map(|index| rank(region, index));
             rankings.push((region.id, ranked.collect()));
         }
         let mut keyspaces: Vec<&Keyspace> = topology.keyspaces.iter().collect();
@@ -111,8 +111,8 @@ impl Placement {
     }
 
     /// The nodes of a region that store the cluster's topology.
-    pub(super) fn metadata_nodes(topology: &Topology, region: &Region, index: u16) -> Vec<NodeId> {
-        let mut nodes = rank(topology, region, index);
+    pub(super) fn metadata_nodes(region: &Region, index: u16) -> Vec<NodeId> {
+        let mut nodes = rank(region, index);
         nodes.truncate(metadata_replicas(region.storing_nodes()));
         nodes
     }
@@ -201,7 +201,7 @@ fn strong_replicas(
         .filter_map(|id| topology.region(*id));
     let replicas = regions.map(|region| {
         let is_staying = |id: &NodeId| region.nodes.iter().any(|it| it.id == *id && it.weight > 0);
-        let nodes = rank(topology, region, index).into_iter().filter(is_staying);
+        let nodes = rank(region, index).into_iter().filter(is_staying);
         (
             region.id,
             nodes.take(usize::from(keyspace.replication)).collect(),
@@ -211,8 +211,8 @@ fn strong_replicas(
 }
 
 /// All nodes of a region, the best first: first the best node of each zone, then the second of each zone, and so on. Leaving nodes come
-/// last in their zone, or last of all: see [`Topology::drains_zones`].
-fn rank(topology: &Topology, region: &Region, index: u16) -> Vec<NodeId> {
+/// last of all, even if that narrows the spread over zones.
+fn rank(region: &Region, index: u16) -> Vec<NodeId> {
     let mut nodes: Vec<(Score, &NodeDescriptor)> = region
         .nodes
         .iter()
@@ -230,9 +230,7 @@ fn rank(topology: &Topology, region: &Region, index: u16) -> Vec<NodeId> {
             !is_first_of_zone
         });
     }
-    if topology.drains_zones {
-        ranking.sort_by_key(|node| node.weight == 0);
-    }
+    ranking.sort_by_key(|node| node.weight == 0);
     ranking.iter().map(|node| node.id).collect()
 }
 
@@ -398,17 +396,9 @@ mod tests {
 
     #[test]
     fn leaving_nodes_that_are_alone_in_their_zones_keep_no_replicas() {
-        let mut leaving = one_region(&[("a", 1), ("a", 1), ("a", 1), ("b", 0), ("c", 0)], 3, 16);
+        let leaving = one_region(&[("a", 1), ("a", 1), ("a", 1), ("b", 0), ("c", 0)], 3, 16);
         let after = Placement::new(&one_region(&[("a", 1); 3], 3, 16));
         assert_eq!(Placement::new(&leaving).replicas, after.replicas);
-        // Nodes of earlier releases must agree.
-        leaving.drains_zones = false;
-        assert_eq!(
-            Placement::new(&leaving)
-                .partitions_of(NodeId::of("r0-4"))
-                .len(),
-            16
-        );
     }
 
     #[test]

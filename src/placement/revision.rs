@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{CLUSTER_VERSION, FIRST_CLUSTER_VERSION, Feature, Limits, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Feature, NodeId, RegionId};
+use toml_edit::DocumentMut;
 
 use super::addresses::{keep_addresses, move_nodes};
 use super::announcements::Announcements;
@@ -13,9 +14,8 @@ use super::kept_defaults::KeptDefaults;
 use super::revocations::{Revocation, RevocationId};
 use super::scope::Scope;
 use super::{
-    AccessToken, NodeDescriptor, StoredGrowth, Topology, TopologyError, keep_keyspaces, old_names,
+    AccessToken, NodeDescriptor, StoredGrowth, Topology, TopologyError, keep_keyspaces, migrate,
 };
-use crate::cluster_version::{version_of, without_options_above};
 
 pub(super) const HISTORY_MAX: usize = 100;
 /// Changes by command stay longer: `sterna topology apply` needs them to recognise an outdated file.
@@ -42,53 +42,38 @@ pub struct Revision {
     pub earlier_drops: BTreeMap<String, Vec<DroppedKeyspace>>,
     /// Access tokens by name.
     pub tokens: BTreeMap<String, AccessToken>,
-    /// The certificates that nodes refuse. Since cluster version 11.
+    /// The certificates that nodes refuse.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub revocations: BTreeMap<RevocationId, Revocation>,
     /// The latest changes, the last one at the end.
     pub history: Vec<ChangeEntry>,
-    /// Decides which formats and messages may be used; see [`CLUSTER_VERSION`]. Version 1 is not written: its nodes reject this field.
-    #[serde(
-        rename = "level",
-        default = "first_version",
-        skip_serializing_if = "is_first_version"
-    )]
+    /// Decides which formats and messages may be used; see [`CLUSTER_VERSION`].
+    #[serde(rename = "level", default = "migrate::first_version")]
     pub cluster_version: u16,
-    /// The growth of a keyspace. Since cluster version 8.
+    /// The growth of a keyspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<StoredGrowth>,
-    /// What keeps clients working that rely on a default. Since cluster version 9.
+    /// What keeps clients working that rely on a default.
     #[serde(default, skip_serializing_if = "KeptDefaults::is_empty")]
     pub kept_defaults: KeptDefaults,
-    /// A hash of each change, for far longer than `history` has it. Since cluster version 9.
+    /// A hash of each change, for far longer than `history` has it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<u32>,
-    /// What the unfinished changes move. `None` if that may be anything. Since cluster version 11.
+    /// What the unfinished changes move. `None` if that may be anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Box<Scope>>,
-    /// For each keyspace that an unfinished change has created, the disk of each node then. All are ids. Since cluster version 11.
+    /// For each keyspace that an unfinished change has created, the disk of each node then. All are ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub founders: BTreeMap<u32, BTreeMap<u32, u32>>,
-    /// When changes have created keyspaces, by their ids, in milliseconds since 1970. Since cluster version 9.
+    /// When changes have created keyspaces, by their ids, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub created_at_ms: BTreeMap<u32, u64>,
-    /// By name, the nodes that are out or held, or have been out. Since cluster version 11.
+    /// By name, the nodes that are out or held, or have been out.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub healing: BTreeMap<String, NodeRecord>,
-    /// Tells the machine that runs a node from those that it has replaced. Since cluster version 11.
+    /// Tells the machine that runs a node from those that it has replaced.
     #[serde(default, skip_serializing_if = "Announcements::is_empty")]
     pub announcements: Announcements,
-    /// The text of the node's file, if that has options of a higher cluster version. `text` lacks them until the version is raised.
-    #[serde(skip)]
-    pub deferred_text: Option<String>,
-}
-
-fn first_version() -> u16 {
-    FIRST_CLUSTER_VERSION
-}
-
-fn is_first_version(cluster_version: &u16) -> bool {
-    *cluster_version == first_version()
 }
 
 /// Why a stored revision cannot be read.
@@ -156,7 +141,7 @@ impl Revision {
     /// How many epochs a forced change skips: the lost home region may have made changes that nobody has seen.
     pub const FORCED_EPOCHS: u64 = 1_000;
 
-    /// The first revision, from the text of a file.
+    /// The first revision, from the text of a file. It has the lowest cluster version that allows all its options.
     ///
     /// # Errors
     /// The first mistake in the text.
@@ -174,7 +159,7 @@ impl Revision {
             tokens: BTreeMap::new(),
             revocations: BTreeMap::new(),
             history: Vec::new(),
-            cluster_version: topology.cluster_version(),
+            cluster_version: version_needed_by(&topology),
             growth: None,
             kept_defaults: KeptDefaults::default(),
             ancestors: Vec::new(),
@@ -183,11 +168,10 @@ impl Revision {
             created_at_ms: BTreeMap::new(),
             healing: BTreeMap::new(),
             announcements: Announcements::default(),
-            deferred_text: None,
         })
     }
 
-    /// Reads a stored revision.
+    /// Reads a stored revision, and lifts it if it is [older](migrate) than this release runs.
     ///
     /// # Errors
     /// It is damaged, or this release does not know its cluster version.
@@ -195,7 +179,7 @@ impl Revision {
         /// The only field that every release can read.
         #[derive(Deserialize)]
         struct OnlyVersion {
-            #[serde(rename = "level", default = "first_version")]
+            #[serde(rename = "level", default = "migrate::first_version")]
             cluster_version: u16,
         }
         let OnlyVersion { cluster_version } = serde_json::from_slice(json)?;
@@ -203,25 +187,25 @@ impl Revision {
             return Err(StoredError::Newer(cluster_version));
         }
         let revision: Self = serde_json::from_slice(json)?;
-        match revision.topology() {
-            Ok(_) => Ok(revision),
-            Err(error) => Err(StoredError::Unknown(error.to_string())),
-        }
+        migrate::lift(revision).map_err(|error| StoredError::Unknown(error.to_string()))
     }
 
     /// The revision with which a node with data starts: the stored one if the cluster was ever changed, or else the file. The file never
     /// raises the cluster version. Only the first release stores no revision.
     ///
     /// # Errors
-    /// The file would hide the data of a keyspace; also see [`Self::at_version`].
+    /// The file would hide the data of a keyspace.
     pub fn or_stored(self, stored: Option<Self>) -> Result<Self, TopologyError> {
         match stored {
             Some(stored) if stored.epoch > 0 => Ok(stored),
             Some(stored) => {
                 self.check_generations(&stored)?;
-                self.at_version(stored.cluster_version, stored.topology_version())
+                Ok(Self {
+                    kept_defaults: stored.kept_defaults,
+                    ..self.with_version(stored.cluster_version)
+                })
             }
-            None => self.at_version(FIRST_CLUSTER_VERSION, FIRST_CLUSTER_VERSION),
+            None => Ok(self.with_version(CLUSTER_VERSION_MIN)),
         }
     }
 
@@ -251,42 +235,20 @@ impl Revision {
         Ok(())
     }
 
-    /// Adapts this first revision to a cluster version. Options that need a higher one are deferred, unless the cluster uses them already:
-    /// `in_use` is the cluster's [`Self::topology_version`].
-    ///
-    /// # Errors
-    /// The file is invalid without these options.
-    pub fn at_version(self, cluster_version: u16, in_use: u16) -> Result<Self, TopologyError> {
-        let allowed = cluster_version.max(in_use);
-        if self.topology_version() <= allowed {
-            return Ok(Self {
-                cluster_version,
-                ..self
-            });
-        }
-        Ok(Self {
-            cluster_version,
-            text: without_options_above(allowed, &self.text)?,
-            deferred_text: self.deferred_text.or(Some(self.text)),
-            ..self
-        })
-    }
-
-    /// This revision with a higher cluster version, and with the deferred options if that version allows them.
+    /// This revision with another cluster version, and without the options that nodes of that version cannot read.
     #[must_use]
     pub fn with_version(&self, cluster_version: u16) -> Self {
         let mut revision = self.clone();
         revision.cluster_version = cluster_version;
-        let is_allowed = |text: &mut String| version_of(text) <= cluster_version;
-        if let Some(text) = revision.deferred_text.take_if(is_allowed) {
-            revision.text = text;
+
+        // Each revision was parsed when it was made or read.
+        if !Feature::EncryptedVolumes.is_in(cluster_version)
+            && let Ok(mut document) = self.text.parse::<DocumentMut>()
+            && document.remove("encrypted_volumes").is_some()
+        {
+            revision.text = document.to_string();
         }
         revision
-    }
-
-    /// The cluster version that the options in the topology need.
-    pub fn topology_version(&self) -> u16 {
-        version_of(&self.text)
     }
 
     /// Whether a file describes the same topology, except for the addresses of nodes.
@@ -308,10 +270,6 @@ impl Revision {
         let mut topology = Topology::parse("topology", &self.text)?;
         for text in self.unfinished.iter().rev() {
             topology.add_leaving(&Topology::parse("topology", text)?);
-            topology.drains_zones = Feature::DrainedZones.is_in(self.cluster_version);
-        }
-        if Feature::LargeValues.is_in(self.cluster_version) && !topology.has_value_limit {
-            topology.limits.value_bytes_max = Limits::VALUE_BYTES_MAX;
         }
         if let Some(growth) = &self.growth {
             topology.growth = growth.with_copy(&self.text, &topology)?;
@@ -370,23 +328,8 @@ impl Revision {
         let (text, kept) = keep_addresses(file, &text, &before, &is_working)?;
         match self.change_to(file, text, entry) {
             Err(ChangeError::Same) if !kept.is_empty() => Ok(self.clone()),
-            changed => changed.and_then(|next| {
-                next.topology()?
-                    .check_drained(is_working)
-                    .map_err(ChangeError::Impossible)?;
-                Ok(next)
-            }),
+            changed => changed,
         }
-    }
-
-    /// Refuses `what` unless the cluster version has a feature.
-    pub(super) fn require(&self, feature: Feature, what: &str) -> Result<(), ChangeError> {
-        if feature.is_in(self.cluster_version) {
-            return Ok(());
-        }
-        Err(ChangeError::Impossible(format!(
-            "nodes of earlier releases cannot use {what}: type `sterna upgrade finish` first"
-        )))
     }
 
     /// The next revision, with a text that keeps what the cluster decides itself.
@@ -400,23 +343,10 @@ impl Revision {
         let next = Topology::parse(file, &text)?;
         let text = self.reuse_names(text, [&before, &next], &entry)?;
         let next = Topology::parse(file, &text)?.at_version(self.cluster_version);
-        if next.cluster_version() > self.cluster_version {
+        if version_needed_by(&next) > self.cluster_version {
             return Err(ChangeError::Impossible(format!(
-                "{file} needs cluster version {} (Redis clients need 4; strong keyspaces, `partitions` of a keyspace, `redis_cluster`, \
-                 values above 4 MiB and locations need 7; tables and `region_peer` need 8; caps, priorities, `whole_sets`, kept conflicts of \
-                 tables, `staged_bytes_max`, `reveal_wait_ms` and `compress_between_zones` need 9; `causal`, `raft_archive_bytes_max` and \
-                 `even_placement` need 10; `out_after_s`, `confined`, `purge_every_s`, `ordered_lists` and `refuse_after_s` need 11; \
-                 `encrypted_volumes` needs 12), \
-                 but the cluster version is {}, so that nodes of earlier releases can take part: type `sterna upgrade finish` first",
-                next.cluster_version(),
-                self.cluster_version
+                "{file} has `encrypted_volumes`, which nodes of the previous release cannot read: type `sterna upgrade finish` first"
             )));
-        }
-        // Nodes that know only cluster version 1 could not read the file.
-        if let Some(old) = old_names(file, &text).into_iter().next()
-            && !Feature::OldNames.is_in(self.cluster_version)
-        {
-            return Err(old.into());
         }
         self.topology()?
             .check_change(&next)
@@ -435,7 +365,7 @@ impl Revision {
         let home = next.region(self.home()).or(next.regions.first());
         let is_back = |name: &&String| next.node_named(name).is_some();
         let removed = self.removed.iter().filter(|name| !is_back(name));
-        let (tokens, kept_defaults) = self.tokens_after(&before, &next, &entry)?;
+        let (tokens, kept_defaults) = self.tokens_after(&before, &next, &entry);
         let healing = self.records_after(&next, &mut changes)?;
         let revision = Self {
             epoch: self.epoch + 1,
@@ -450,7 +380,6 @@ impl Revision {
             kept_defaults,
             healing,
             announcements: self.announcements_after(&before, &next),
-            deferred_text: None,
             ..self.clone()
         };
         Ok(revision.with_entry(ChangeEntry { changes, ..entry }))
@@ -543,7 +472,6 @@ impl Revision {
     pub fn raise(&self, cluster_version: u16, entry: ChangeEntry) -> Self {
         let mut revision = Self {
             epoch: self.epoch + 1,
-            kept_defaults: self.kept_defaults_at(cluster_version),
             ..self.with_version(cluster_version)
         };
 
@@ -570,6 +498,14 @@ impl Revision {
             ..entry
         });
         self
+    }
+}
+
+/// The lowest cluster version whose nodes can read a topology.
+fn version_needed_by(topology: &Topology) -> u16 {
+    match topology.encrypted_volumes {
+        Some(_) => Feature::EncryptedVolumes.cluster_version(),
+        None => CLUSTER_VERSION_MIN,
     }
 }
 
@@ -603,11 +539,8 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_written_as_its_nodes_know_it() {
+    fn a_raised_version_is_stored_and_outlasts_changes() {
         let first = Revision::first("test", &text(KEYSPACE)).unwrap();
-        let json = serde_json::to_string(&first).unwrap();
-        assert!(!json.contains("\"level\""), "{json}");
-        assert_eq!(Revision::parse(json.as_bytes()).unwrap(), first);
         let raised = first.raise(CLUSTER_VERSION, at(1));
         let json = serde_json::to_string(&raised).unwrap();
         assert_eq!(Revision::parse(json.as_bytes()).unwrap(), raised);
@@ -619,60 +552,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_does_not_raise_the_version_of_data() {
-        let text = include_str!("../../regions/local.toml");
-        let text = format!("{text}\n[limits]\nchanges_kept_ms = 60000\n");
-        let file = Revision::first("f", &text).unwrap();
-        let started = file.clone().or_stored(None).unwrap();
-        assert_eq!(
-            (started.cluster_version, started.topology_version()),
-            (1, 1)
-        );
-        let stored = serde_json::to_string(&started).unwrap();
-        assert!(!stored.contains("redis"), "{stored}");
-        let stored = Revision::parse(stored.as_bytes()).unwrap();
-        assert_eq!(file.clone().or_stored(Some(stored)).unwrap(), started);
-        assert_eq!(started.raise(CLUSTER_VERSION, at(1)).text, text);
-        let at_4 = file.at_version(4, 1).unwrap();
-        assert_eq!((at_4.cluster_version, at_4.topology_version()), (4, 4));
-    }
+    fn an_option_of_the_new_version_waits_for_the_upgrade() {
+        let plain = Revision::first("f", &text(KEYSPACE)).unwrap();
+        let declared = format!("encrypted_volumes = true\n{}", plain.text);
 
-    #[test]
-    fn values_above_4_mib_wait_for_version_7() {
-        let with = |bytes: usize| text(&format!("{KEYSPACE}[limits]\nvalue_bytes_max = {bytes}\n"));
-        let at_6 = |text: &str| {
-            Revision::first("f", text)
-                .unwrap()
-                .at_version(6, 1)
-                .unwrap()
-        };
-        let limit = |revision: &Revision| revision.topology().unwrap().limits.value_bytes_max;
-        for (text, before, after) in [
-            (text(KEYSPACE), 1 << 20, 8 << 20),
-            (with(1 << 20), 1 << 20, 1 << 20),
-            (with(6 << 20), 4 << 20, 6 << 20),
-        ] {
-            let revision = at_6(&text);
-            assert!(revision.topology_version() <= 6, "{text}");
-            let raised = revision.raise(7, at(1));
-            assert_eq!((limit(&revision), limit(&raised)), (before, after));
-        }
-        let plain = at_6(&text(KEYSPACE));
-        let refused = change(&plain, &with(6 << 20));
-        assert!(refused.unwrap_err().to_string().contains("upgrade finish"));
-        let named = change(&plain.raise(7, at(1)), &with(1 << 20));
-        assert_eq!(limit(&named.unwrap()), 1 << 20);
-    }
+        let file = Revision::first("f", &declared).unwrap();
+        assert_eq!(file.or_stored(Some(plain.clone())).unwrap(), plain);
 
-    /// An earlier release used a Redis keyspace at any cluster version. Without the keyspace, its data would be deleted.
-    #[test]
-    fn options_that_are_in_use_are_not_deferred() {
-        let file = Revision::first("f", include_str!("../../regions/local.toml")).unwrap();
-        let stored = Revision {
-            cluster_version: 1,
-            ..file.clone()
-        };
-        assert_eq!(file.or_stored(Some(stored.clone())).unwrap(), stored);
+        let refused = change(&plain, &declared).unwrap_err().to_string();
+        assert!(refused.contains("`sterna upgrade finish`"), "{refused}");
+        change(&plain.raise(CLUSTER_VERSION, at(1)), &declared).unwrap();
     }
 
     #[test]
@@ -690,15 +579,6 @@ mod tests {
     }
 
     #[test]
-    fn old_names_need_nodes_that_know_them() {
-        let first = Revision::first("test", &text(KEYSPACE)).unwrap();
-        let old = text(&format!("{KEYSPACE}consistency = \"all\""));
-        let refused = change(&first, &old).unwrap_err().to_string();
-        assert!(refused.contains("`all_regions`"), "{refused}");
-        assert!(change(&first.raise(2, at(1)), &old).is_ok());
-    }
-
-    #[test]
     fn a_dropped_keyspace_can_return_only_with_its_data() {
         let first = text(KEYSPACE);
         let with = |merge| format!("{first}[[keyspace]]\nname = \"x\"\nmerge = \"{merge}\"\n");
@@ -709,7 +589,8 @@ mod tests {
         assert!(create("lww", UNDO_MAX_MS).unwrap().dropped.is_empty());
         let refused = create("siblings", UNDO_MAX_MS).unwrap_err().to_string();
         assert!(refused.contains("must be `lww`"), "{refused}");
-        let refused = create("lww", UNDO_MAX_MS + 2).unwrap_err().to_string();
-        assert!(refused.contains("upgrade finish"), "{refused}");
+
+        let late = create("lww", UNDO_MAX_MS + 2).unwrap().topology().unwrap();
+        assert!(late.keyspace_named("x").unwrap().generation.is_some());
     }
 }

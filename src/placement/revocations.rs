@@ -5,7 +5,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::Feature;
 
 use super::{ChangeEntry, ChangeError, Revision};
 
@@ -110,14 +109,13 @@ impl Revision {
     /// The next revision, with a further revocation. If it has that one already, the revision stays as it is.
     ///
     /// # Errors
-    /// The cluster version is too low, `holder` cannot be shown, or there are too many revocations.
+    /// `holder` cannot be shown, or there are too many revocations.
     pub fn revoke(
         &self,
         id: RevocationId,
         holder: String,
         entry: ChangeEntry,
     ) -> Result<Self, ChangeError> {
-        self.require(Feature::Revocations, "revoked certificates")?;
         if self.revocations.contains_key(&id) {
             return Ok(self.clone());
         }
@@ -236,15 +234,6 @@ mod tests {
         assert_eq!(Vec::from_iter(back.revocations.keys()), [&key(1)]);
         let again = back.unrevoke(&name, at(9)).unwrap_err().to_string();
         assert!(again.contains("no revocation `name:bo`"), "{again}");
-    }
-
-    #[test]
-    fn nodes_of_earlier_releases_never_get_a_revocation() {
-        let old = cluster().with_version(10);
-        assert!(!serde_json::to_string(&old).unwrap().contains("revocations"));
-
-        let refused = revoke(&old, key(1)).unwrap_err().to_string();
-        assert!(refused.contains("upgrade finish"), "{refused}");
     }
 
     #[test]

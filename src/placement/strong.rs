@@ -94,7 +94,7 @@ impl Topology {
 mod tests {
     use std::fmt::Write as _;
 
-    use sterna_core::Feature;
+    use sterna_core::CLUSTER_VERSION;
 
     use super::super::{Revision, TopologyError, layout};
     use super::*;
@@ -130,12 +130,7 @@ mod tests {
     /// The regions of the members of the first partition, as digits.
     fn members(topology: &Topology) -> String {
         let keyspace = topology.keyspace_named("locks").unwrap().id;
-        let layout = layout(
-            topology,
-            0,
-            Feature::Strong.cluster_version(),
-            NodeId::of("n00"),
-        );
+        let layout = layout(topology, 0, CLUSTER_VERSION, NodeId::of("n00"));
         let members = layout.members(PartitionId { keyspace, index: 0 }).iter();
         let name = |node: &NodeId| topology.region_of(*node).unwrap().name.replace('r', "");
         members.map(name).collect()
@@ -240,13 +235,5 @@ mod tests {
         assert!(refusal(&first).contains("is `strong lww` and can never change"));
         let dropped = change(&first, &strong.replace("locks", "other")).unwrap();
         assert!(refusal(&dropped).contains("must be `strong lww`"));
-    }
-
-    #[test]
-    fn strong_keyspaces_wait_for_their_version() {
-        let file = Revision::first("file", &text(&[1; 3], THREE)).unwrap();
-        let has_locks = |it: &Revision| it.topology().unwrap().keyspace_named("locks").is_some();
-        let earlier = file.at_version(6, 1).unwrap();
-        assert!(!has_locks(&earlier) && has_locks(&earlier.with_version(7)));
     }
 }

@@ -171,7 +171,7 @@ pub(super) fn change(from: &Revision, text: &str) -> Result<Revision, ChangeErro
 }
 
 #[test]
-fn two_of_three_zones_leave_at_once_only_from_version_8() {
+fn two_of_three_zones_may_leave_at_once() {
     let text = |zones: &str| {
         let node = |(n, zone)| {
             format!("{{ id = 'n{n}', zone = '{zone}', http = 'h{n}:1', peer = 'h{n}:2' }}")
@@ -182,13 +182,7 @@ fn two_of_three_zones_leave_at_once_only_from_version_8() {
         )
     };
     let first = Revision::first("f", &text("aaabc")).unwrap();
-    let refused = change(&first.with_version(7), &text("aaa")).unwrap_err();
-    assert!(
-        refused.to_string().contains("lose their majority"),
-        "{refused}"
-    );
-    change(&first.with_version(7), &text("aaab")).unwrap();
-    change(&first.with_version(8), &text("aaa")).unwrap();
+    change(&first, &text("aaa")).unwrap();
 }
 
 fn refuse(text: &str) -> TopologyError {
@@ -271,10 +265,7 @@ fn a_good_file_is_read_whole() {
     );
     assert_eq!(topology.limits.max_offset, Duration::from_millis(250));
     assert_eq!(topology.limits.key_bytes_max, 1024);
-    assert_eq!(
-        topology.limits.value_bytes_max,
-        Limits::default().value_bytes_max
-    );
+    assert_eq!(topology.limits.value_bytes_max, Limits::VALUE_BYTES_MAX);
 
     let names: Vec<&str> = topology.nodes().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["us-1", "us-2", "eu-1"]);

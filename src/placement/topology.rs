@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use sterna_core::growth::Growth;
 use sterna_core::node::METADATA;
 use sterna_core::{
-    Capacity, Consistency, Duration, FIRST_CLUSTER_VERSION, Feature, KeyspaceId, KeyspaceKind,
-    Limits, NodeId, PartitionId, Priority, RegionId,
+    Capacity, Consistency, Duration, KeyspaceId, KeyspaceKind, Limits, NodeId, PartitionId,
+    Priority, RegionId,
 };
 
 use super::defaults::KeyspaceDefaults;
@@ -35,10 +35,6 @@ pub struct Topology {
     pub caps: BTreeMap<(RegionId, RegionId), Cap>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
-    /// Whether the file has `value_bytes_max`. The default depends on the cluster version.
-    pub has_value_limit: bool,
-    /// Whether a leaving node gives up its replicas even if that narrows their spread over zones. Depends on the cluster version.
-    pub drains_zones: bool,
     /// Whether HTTP keyspaces without their own `partitions` are placed evenly, too, if the file says so. By default they are not.
     pub even_placement: Option<bool>,
     /// Whether the operator declares that all nodes keep their data on encrypted volumes, if the file says. Sterna cannot check it.
@@ -345,95 +341,11 @@ pub struct TopologyError {
 }
 
 impl Topology {
-    /// The lowest cluster version at which a cluster can have this topology. Nodes of earlier releases cannot read it.
-    pub fn cluster_version(&self) -> u16 {
-        if self.encrypted_volumes.is_some() {
-            return Feature::EncryptedVolumes.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.confined.is_some()) {
-            return Feature::Confinement.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.ordered_lists.is_some()) {
-            return Feature::OrderedLists.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.refuse_after.is_some()) {
-            return Feature::RefuseAfter.cluster_version();
-        }
-        if self.purge_every.is_some() {
-            return Feature::Purges.cluster_version();
-        }
-        if self.out_after.is_some() {
-            return Feature::SelfHealing.cluster_version();
-        }
-        if self.limits.raft_archive_bytes_max.is_some() {
-            return Feature::ArchiveBudget.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.causal.is_some()) {
-            return Feature::CausalOrder.cluster_version();
-        }
-        if self.even_placement.is_some() {
-            return Feature::EvenPlacement.cluster_version();
-        }
-        if self.limits.staged_bytes_max.is_some()
-            || self.limits.reveal_wait.is_some()
-            || self.limits.compress_between_zones.is_some()
-        {
-            return Feature::Streaming.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.whole_sets.is_some()) {
-            return Feature::CausalExpiry.cluster_version();
-        }
-        if self
-            .keyspaces
-            .iter()
-            .any(|it| it.merge == MergePolicy::Tables && it.conflicts_kept.is_some())
-        {
-            return Feature::TableConflicts.cluster_version();
-        }
-        if !self.caps.is_empty() || self.keyspaces.iter().any(|it| it.priority.is_some()) {
-            return Feature::TrafficPolicy.cluster_version();
-        }
-        if self
-            .keyspaces
-            .iter()
-            .any(|it| it.merge == MergePolicy::Tables)
-        {
-            return Feature::Tables.cluster_version();
-        }
-        if self.keyspaces.iter().any(|it| it.generation.is_some()) {
-            return Feature::Generations.cluster_version();
-        }
-        let has_redis = self.nodes().any(|node| node.redis_listen().is_some())
-            || self.default_keyspace().is_some();
-        let has_partitions = self.keyspaces.iter().any(|it| it.own_partitions.is_some());
-        if self.nodes().any(|node| node.region_peer.is_some()) {
-            Feature::RegionPeer.cluster_version()
-        } else if has_partitions || self.nodes().any(|it| it.redis_cluster_listen().is_some()) {
-            Feature::Partitions.cluster_version()
-        } else if self.keyspaces.iter().any(|keyspace| keyspace.is_strong) {
-            Feature::Strong.cluster_version()
-        } else if self.limits.value_bytes_max > Limits::EARLIER_VALUE_BYTES_MAX {
-            Feature::LargeValues.cluster_version()
-        } else if self.regions.iter().any(|region| region.location.is_some()) {
-            Feature::Locations.cluster_version()
-        } else if self.limits.changes_kept.is_some() {
-            Feature::Feed.cluster_version()
-        } else if has_redis {
-            Feature::Redis.cluster_version()
-        } else {
-            FIRST_CLUSTER_VERSION
-        }
-    }
-
     /// The bytes that the siblings of a key may have together after a write. Three regions may each have written the largest value,
     /// and a restore writes them all.
-    pub fn siblings_bytes_max(&self, cluster_version: u16) -> usize {
+    pub fn siblings_bytes_max(&self) -> usize {
         const BYTES_MIN: usize = 2 << 20;
-        if Feature::LargeValues.is_in(cluster_version) {
-            BYTES_MIN.max(3 * self.limits.value_bytes_max)
-        } else {
-            BYTES_MIN
-        }
+        BYTES_MIN.max(3 * self.limits.value_bytes_max)
     }
 
     /// Adds `offset` to the ports of all nodes. Ports beyond 65535 become 65535.

@@ -334,7 +334,7 @@ mod tests {
     fn health(down_for_s: Option<u64>, is_out: bool) -> NodeHealth {
         let fields = json!({
             "name": "a", "region": "eu", "zone": "z", "up": false, "out": is_out, "down_for_s": down_for_s, "replicas": 0,
-            "outlook": "Soon.", "may_stop": false, "may_stop_but_for_unreplicated": false, "why_not": "Why.",
+            "outlook": "Soon.", "may_stop": false, "may_stop_but_for_unreplicated": false, "why_not": "Why.", "waits_for": [],
         });
         serde_json::from_value(fields).unwrap()
     }

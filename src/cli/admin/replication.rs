@@ -122,8 +122,9 @@ mod tests {
             "lag_ms": 9000, "backlog": 7, "backlog_bytes": 2_000_000, "record_bytes_per_second": 5e4, "scans": 1,
             "trend": "shrinking", "catch_up_ms": 40_000, "cap_mbit": 0.5, "keyspaces": [keyspace],
         });
-        let of_earlier_release = json!({"lag_ms": 40, "backlog": 0, "bytes_per_second": 1.5});
-        let link = json!({"a": "us", "b": "eu", "replicates": true, "a_to_b": behind, "b_to_a": of_earlier_release});
+        let current = json!({"lag_ms": 40, "backlog": 0, "bytes_per_second": 1.5, "keyspaces": []});
+        let link =
+            json!({"a": "us", "b": "eu", "replicates": true, "a_to_b": behind, "b_to_a": current});
 
         let mut out = Vec::new();
         print(&mut out, &[serde_json::from_value(link).unwrap()], region).unwrap();

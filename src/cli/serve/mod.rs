@@ -20,7 +20,7 @@ use std::time::Duration;
 use clap::Args;
 use sterna_command::options::duration;
 use sterna_command::signals::stop_signal;
-use sterna_command::topology_file::read_topology;
+use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::NodeId;
 use sterna_net::{HttpTls, Identity, small_buffers};
@@ -39,9 +39,7 @@ use crate::cli::cert::{bad_certificate, host_of, is_loopback};
 use default_certificate::DefaultCertificate;
 use file_limit::FileLimit;
 use hangup::Hangups;
-use nodes::{
-    NodeOptions, await_free_port, emulate_links, explain_deferred, lock, read_revision, run, start,
-};
+use nodes::{NodeOptions, await_free_port, emulate_links, lock, read_revision, run, start};
 use renewal::{Certificates, follow_certificates};
 use web_pages::WebPages;
 
@@ -95,8 +93,7 @@ pub(super) struct ServeArgs {
     /// Let everybody who reaches the node read, write and delete everything, without encryption
     #[arg(long)]
     insecure: bool,
-    /// With http.pem: the certificate for HTTPS clients that send no server name [default: node; public if the cluster has version 7
-    /// or lower, or has skipped version 8]
+    /// With http.pem: the certificate for HTTPS clients that send no server name [default: node]
     #[arg(long, value_name = "WHICH")]
     default_certificate: Option<DefaultCertificate>,
     #[command(flatten)]
@@ -227,7 +224,7 @@ impl ServeArgs {
             return Err(self.replaced_by("another machine"));
         }
         complete_joining(&self.data).map_err(CommandError::file("open", &self.data))?;
-        let text = read_topology(&self.topology)?;
+        let text = read_text(&self.topology)?;
         let (file, revision) = open_revision(&self.topology, &text, &self.data, out)?;
         let mut topology = if self.export_only {
             revision.topology_for_export()?
@@ -398,8 +395,15 @@ fn open_revision(
         }
         stored => first.or_stored(stored)?,
     };
-    explain_deferred(out, &file.display().to_string(), &revision)?;
+
     if revision.epoch == 0 {
+        if topology.encrypted_volumes != revision.topology()?.encrypted_volumes {
+            writeln!(
+                out,
+                "nodes of the previous release cannot read `encrypted_volumes`, so it has no effect yet: apply {} after `sterna upgrade finish`",
+                file.display()
+            )?;
+        }
         store_revision(data, &revision).map_err(CommandError::file("write to", data))?;
     } else if !revision.has_same_topology(&topology) {
         writeln!(

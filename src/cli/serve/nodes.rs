@@ -64,23 +64,6 @@ pub(crate) fn read_revision(data: &Path) -> Result<Option<Revision>> {
     stored_revision(data).map_err(CommandError::file("read the topology in", data))
 }
 
-/// Tells the user if options of the topology file wait for a higher cluster version.
-pub(crate) fn explain_deferred(
-    out: &mut dyn Write,
-    file: &str,
-    revision: &Revision,
-) -> io::Result<()> {
-    if revision.deferred_text.is_none() {
-        return Ok(());
-    }
-    writeln!(
-        out,
-        "the cluster version is {}, so that nodes can go back to an earlier release. Options in {file} that need a higher one, such \
-         as keyspaces for tables, take effect with `sterna upgrade finish`",
-        revision.cluster_version
-    )
-}
-
 /// Starts a node and its servers.
 pub(crate) async fn start(
     region: &Region,

@@ -1,6 +1,7 @@
 //! The file of `--roster`: the names of the cluster's nodes, kept outside the data directory so that they outlive it.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -13,13 +14,12 @@ const HEADING: &str =
 
 /// The names in the file. There are none before the cluster is founded.
 pub(super) fn read(path: &Path) -> Result<BTreeSet<String>> {
-    let text = match std::fs::read_to_string(path) {
+    let text = match File::open(path).and_then(sterna_wire::text::read) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         read => read.map_err(CommandError::file("read", path))?,
     };
 
     // The node replaces this file, so it must not be one that was named by mistake.
-    let text = text.trim_start_matches('\u{feff}');
     if !text.is_empty() && !text.starts_with(HEADING.trim_end()) {
         return Err(CommandError::usage(format!(
             "{} is not a roster: give --roster the name of a new file, which the node writes. If it is a damaged roster, delete it",

@@ -80,8 +80,6 @@ pub struct Probe {
 pub enum Reply {
     /// Both sides have accepted each other's certificate.
     Status(PeerStatus, ClockOffset),
-    /// The peer runs a release without probes.
-    EarlierRelease,
     /// The peer's topology does not have this node.
     NotListed,
     /// The peer has refused this node, for this reason.
@@ -228,10 +226,7 @@ impl Prober {
             Err(reply) => (None, reply),
         };
         let path = async {
-            if !matches!(
-                reply,
-                Reply::Status(..) | Reply::EarlierRelease | Reply::NotListed
-            ) {
+            if !matches!(reply, Reply::Status(..) | Reply::NotListed) {
                 return None;
             }
             let from = SocketAddr::new(self.endpoint.local_addr().ok()?.ip(), 0);
@@ -288,7 +283,7 @@ fn reply_of(error: ConnectionError) -> Reply {
     match error {
         ConnectionError::ConnectionClosed(close) => {
             if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) {
-                Reply::EarlierRelease
+                Reply::Refuses("it runs an old release: start this one there".to_owned())
             } else if close.reason.is_empty() {
                 // The peer is busy or stopping.
                 Reply::Silence

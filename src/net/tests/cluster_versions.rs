@@ -13,7 +13,7 @@ async fn start(versions: [u16; 2]) -> [TestNode; 2] {
 
 #[tokio::test]
 async fn connections_have_the_highest_version_that_both_nodes_know() {
-    for (versions, common) in [([1, 2], 1), ([3, 2], 2), ([2, 2], 2)] {
+    for (versions, common) in [([11, 12], 11), ([13, 12], 12), ([12, 12], 12)] {
         for node in start(versions).await {
             assert_eq!(
                 node.network.stats()[0].cluster_version,
@@ -27,14 +27,14 @@ async fn connections_have_the_highest_version_that_both_nodes_know() {
 /// It does not matter which node dials.
 #[tokio::test]
 async fn nodes_that_do_not_know_the_version_of_the_cluster_are_refused() {
-    for (versions, new) in [([1, 2], 1), ([2, 1], 0)] {
+    for (versions, new) in [([11, 12], 1), ([12, 11], 0)] {
         let (logs, _guard) = Logs::capture();
         let mut nodes = start(versions).await;
-        nodes[new].network.set_version(2);
+        nodes[new].network.set_version(12);
         for node in &mut nodes {
             node.disconnected().await;
         }
-        let reason = "the upgrade to cluster version 2 is finished";
+        let reason = "the cluster version is at least 12";
         logs.line_with(&format!("reason=\"{reason}")).await;
         logs.line_with(&format!("closed by peer: {reason}")).await;
 

@@ -4,17 +4,13 @@ use std::collections::BTreeMap;
 use std::net::UdpSocket;
 
 use futures_util::future::join_all;
-use quinn::{Connection, ServerConfig};
 use sterna_core::Duration;
 
 use crate::NetStats;
-use crate::lane::Lane;
-use crate::transport::CLOSE_PROTOCOL_ERROR;
 
 use super::harness::{
-    Cluster, Logs, NEVER, TestNode, connected, exchange, shape, soon, talk, two_regions, until,
+    Cluster, NEVER, TestNode, connected, exchange, shape, talk, two_regions, until,
 };
-use super::hostile::FaultyPeer;
 
 /// A socket that never answers.
 fn silent() -> UdpSocket {
@@ -205,34 +201,4 @@ async fn nodes_that_leave_together_learn_of_their_removal() {
         // One witness is not believed while a node that stays keeps its connection.
         assert!(!first.network.was_removed(&[first.id].into()));
     }
-}
-
-/// Nodes of earlier releases refuse connections from nodes with a larger id, and connect themselves.
-#[tokio::test]
-async fn earlier_release_that_refuses_the_direction_is_waited_for() {
-    let (logs, _guard) = Logs::capture();
-    let (earlier, mut node) = FaultyPeer::new();
-    let server = ServerConfig::with_crypto(earlier.tls().server());
-    earlier.endpoint.set_server_config(Some(server));
-    for _ in 0..3 {
-        let incoming = soon("a connection", earlier.endpoint.accept()).await;
-        let connection = incoming.unwrap().await.unwrap();
-        connection.close(CLOSE_PROTOCOL_ERROR, b"wrong direction: connect");
-    }
-    let connection = earlier.call().await;
-    let _lanes = open_lanes(&connection).await;
-    node.connected(1).await;
-    assert!(connection.close_reason().is_none());
-    assert_eq!(logs.lines_with("WARN"), 0);
-}
-
-async fn open_lanes(connection: &Connection) -> Vec<quinn::SendStream> {
-    let mut streams = Vec::new();
-    // Earlier releases have fewer lanes.
-    for lane in Lane::ALL.into_iter().filter(|lane| lane.is_open_at(1)) {
-        let mut stream = connection.open_uni().await.unwrap();
-        stream.write_all(&[lane as u8]).await.unwrap();
-        streams.push(stream);
-    }
-    streams
 }

@@ -21,8 +21,8 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::wan::Wan;
 use crate::wan::simulated::SimulatedSocket;
 use crate::{
-    Greeter, Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem, bind, direct,
-    make_ca, make_node,
+    Greeter, GreetingError, Identity, Lane, NetConfig, NetEvent, Network, PeerInfo, PeerName, Pem,
+    bind, direct, make_ca, make_node,
 };
 
 use super::repeatable;
@@ -463,8 +463,8 @@ impl Greeter for OneCluster {
         &self,
         connection: u64,
         _: &membership::Member,
-        _: Option<&[u8]>,
-    ) -> Result<(), String> {
+        _: &[u8],
+    ) -> Result<(), GreetingError> {
         self.greeted.lock().unwrap().insert(connection);
         Ok(())
     }
@@ -484,9 +484,5 @@ impl Greeter for OneCluster {
 
     fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
-    }
-
-    fn hears_unlisted(&self) -> bool {
-        false
     }
 }

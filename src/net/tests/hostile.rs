@@ -4,6 +4,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
+use sterna_core::CLUSTER_VERSION;
 
 use crate::direct;
 use crate::lane::Lane;
@@ -12,13 +13,13 @@ use crate::tls::{Tls, TrustedPeers};
 use super::harness::{Cluster, NEVER, TestNode, small, soon};
 
 /// A misbehaving peer with the valid certificate of the first node.
-pub(super) struct FaultyPeer {
-    pub(super) endpoint: Endpoint,
+struct FaultyPeer {
+    endpoint: Endpoint,
     cluster: Cluster,
 }
 
 impl FaultyPeer {
-    pub(super) fn new() -> (Self, TestNode) {
+    fn new() -> (Self, TestNode) {
         let mut cluster = Cluster::new(&[("a", "eu"), ("b", "eu")]);
         cluster.warn_after = NEVER;
         let node = cluster.start(1);
@@ -33,24 +34,32 @@ impl FaultyPeer {
         (Self { endpoint, cluster }, node)
     }
 
-    pub(super) fn tls(&self) -> Tls {
+    fn tls(&self) -> Tls {
         let own = &self.cluster.members[0];
         let trusted = TrustedPeers::new(&self.cluster.name);
         trusted.set(self.cluster.peers(own));
-        Tls::new(self.cluster.identity(own), Arc::new(trusted), 1).unwrap()
+        Tls::new(
+            self.cluster.identity(own),
+            Arc::new(trusted),
+            CLUSTER_VERSION,
+        )
+        .unwrap()
     }
 
-    pub(super) async fn call(&self) -> Connection {
+    async fn call(&self) -> Connection {
         let other = &self.cluster.members[1];
         let config = ClientConfig::new(self.tls().client(other.id()).unwrap());
         let connecting = self.endpoint.connect_with(config, other.address, "sterna");
         soon("a connection", connecting.unwrap()).await.unwrap()
     }
 
-    /// Sends these bytes at the start of five streams. Returns why the node closed the connection.
-    async fn provoke(&self, tags: [u8; 5], bytes: &[u8]) -> String {
+    /// Greets, and sends these bytes at the start of a stream for each lane. Returns why the node closed the connection.
+    async fn provoke(&self, tags: [u8; Lane::ALL.len()], bytes: &[u8]) -> String {
         let connection = self.call().await;
-        let mut streams = Vec::new();
+        let mut greetings = connection.open_uni().await.unwrap();
+        greetings.write_all(&0_u32.to_be_bytes()).await.unwrap();
+
+        let mut streams = vec![greetings];
         for tag in tags {
             let mut stream = connection.open_uni().await.unwrap();
             let mut all = vec![tag];
@@ -70,7 +79,7 @@ impl FaultyPeer {
 #[tokio::test]
 async fn bad_frames_close_the_connection_and_nothing_else() {
     let (caller, mut node) = FaultyPeer::new();
-    let tags = [0, 1, 2, 3, 4];
+    let tags = [0, 1, 2, 3, 4, 5, 6];
     for (bytes, reason) in [
         (&[0xff, 0xff, 0xff, 0x7f, 0][..], "beyond the limit"),
         (&[1, 0, 0, 0, 0x80, 1], "unknown flags"),
@@ -89,7 +98,7 @@ async fn bad_frames_close_the_connection_and_nothing_else() {
 #[tokio::test]
 async fn bad_lanes_close_the_connection_before_it_counts() {
     let (caller, mut node) = FaultyPeer::new();
-    for tags in [[0, 1, 2, 3, 3], [0, 1, 2, 3, 9]] {
+    for tags in [[0, 1, 2, 3, 4, 5, 5], [0, 1, 2, 3, 4, 5, 9]] {
         let close_reason = caller.provoke(tags, &[]).await;
         assert!(close_reason.contains("second lane"), "{close_reason}");
     }
@@ -108,7 +117,7 @@ async fn random_frames_never_bring_a_node_down() {
         bytes.extend((1..length).map(|_| rng.u8(..)));
         // Random bytes may be a valid frame, so an invalid one follows.
         bytes.extend([0; 5]);
-        caller.provoke([0, 1, 2, 3, 4], &bytes).await;
+        caller.provoke([0, 1, 2, 3, 4, 5, 6], &bytes).await;
         node.connected(1).await;
         while !matches!(node.next().await, crate::NetEvent::Disconnected { .. }) {}
     }

@@ -5,6 +5,7 @@ mod cluster_versions;
 mod connecting;
 pub(crate) mod harness;
 mod hostile;
+mod key_exchange;
 mod killed_node;
 mod load;
 mod nat;

@@ -9,7 +9,10 @@ use crate::topology::TopologyError;
 
 /// Checks the limits of a file, and adds the defaults.
 pub(super) fn limits(source: &Source<'_>, raw: &RawLimits) -> Result<Limits, TopologyError> {
-    let mut limits = Limits::default();
+    let mut limits = Limits {
+        value_bytes_max: Limits::VALUE_BYTES_MAX,
+        ..Limits::default()
+    };
 
     for limit in &LIMITS {
         let value = match limit.range {

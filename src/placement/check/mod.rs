@@ -14,7 +14,6 @@ use toml::Spanned;
 use super::defaults::KeyspaceDefaults;
 use super::document::without_units;
 use super::location::Location;
-use super::old_names::without_old_limits;
 use super::raw::{RawKeyspace, RawLink, RawNode, RawRegion, RawTopology};
 use super::topology::{
     Keyspace, Link, LinkShape, Listen, MergePolicy, NodeDescriptor, Region, Topology, TopologyError,
@@ -39,9 +38,7 @@ impl Topology {
     pub fn parse(file: &str, text: &str) -> Result<Self, TopologyError> {
         let text = &without_units(file, text)?;
         let source = Source { file, text };
-        let known = without_old_limits(text);
-        let raw: RawTopology =
-            toml::from_str(&known).map_err(|error| source.parse_error(&error))?;
+        let raw: RawTopology = toml::from_str(text).map_err(|error| source.parse_error(&error))?;
         let cluster = source.name("cluster", &raw.cluster)?;
         let partitions = source.integer("partitions", &raw.partitions, 1, 4096)?;
         let limits = limits::limits(&source, &raw.limits)?;
@@ -65,8 +62,6 @@ impl Topology {
             links,
             caps,
             limits,
-            has_value_limit: raw.limits.value_bytes_max.is_some(),
-            drains_zones: true,
             even_placement: raw.even_placement,
             encrypted_volumes: raw.encrypted_volumes,
             out_after: out_after_s.map(Duration::from_secs),

@@ -1,7 +1,7 @@
 //! The defaults of a keyspace that depend on the cluster version: `confined` and `replication`.
 //!
-//! A file is always parsed with the newest defaults. Nodes of earlier releases compute the placement from the same text, so a cluster keeps
-//! their defaults until its upgrade is finished ([`Topology::at_version`]).
+//! A file is always parsed with the newest defaults. Nodes of the previous release compute the placement from the same text, so a cluster keeps
+//! its defaults until its upgrade is finished ([`Topology::at_version`]).
 
 use std::collections::BTreeMap;
 

@@ -180,7 +180,7 @@ fn a_strong_keyspace_is_confined_only_if_its_creator_has_named_regions() {
 
 #[test]
 fn a_region_that_begins_alone_has_the_defaults_of_its_file() {
-    for (sizes, options, wanted) in [([3, 1], "", 12), ([1, 1], IN_EU, 12), ([3, 3], "", 1)] {
+    for (sizes, options, wanted) in [([3, 1], "", 12), ([1, 1], IN_EU, 12), ([3, 3], "", 11)] {
         let text = text(&sizes, options);
         let first = Revision::first("file", &text).unwrap();
 

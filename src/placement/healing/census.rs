@@ -53,14 +53,12 @@ impl Group {
 }
 
 impl<'a> Census<'a> {
-    /// `topology` and `layout` are those of `revision`. Nodes of earlier releases cannot testify, so `earlier` says whether each of those
-    /// that have answered is ready.
+    /// `topology` and `layout` are those of `revision`.
     pub fn new(
         revision: Arc<Revision>,
         topology: &'a Topology,
         layout: &Layout,
         testimonies: BTreeMap<NodeId, &'a Testimony>,
-        earlier: &BTreeMap<NodeId, bool>,
     ) -> Self {
         let mut votes: BTreeMap<GroupId, BTreeMap<NodeId, bool>> = BTreeMap::new();
         let mut led: BTreeMap<GroupId, (NodeId, &GroupView)> = BTreeMap::new();
@@ -89,7 +87,7 @@ impl<'a> Census<'a> {
         let mut groups = BTreeMap::new();
         for (id, wanted) in placed_groups(layout) {
             let votes = votes.remove(&id).unwrap_or_default();
-            let group = Self::group(wanted, led.get(&id).copied(), &votes, earlier);
+            let group = Self::group(wanted, led.get(&id).copied(), &votes);
             groups.insert(id, group);
         }
 
@@ -106,16 +104,14 @@ impl<'a> Census<'a> {
         wanted: &[NodeId],
         led: Option<(NodeId, &GroupView)>,
         votes: &BTreeMap<NodeId, bool>,
-        earlier: &BTreeMap<NodeId, bool>,
     ) -> Group {
         let mut view = led.map_or_else(
             || {
-                // Without a leader, the group does not work. But a leader of an earlier release says nothing.
-                let may_have_leader = wanted.iter().any(|it| earlier.contains_key(it));
+                // Without a leader, the group does not work.
                 let nodes = BTreeSet::from_iter(wanted.iter().chain(votes.keys()));
                 let voters = nodes.into_iter().map(|&node| Voter {
                     node,
-                    is_working: may_have_leader,
+                    is_working: false,
                 });
                 GroupView {
                     voters: vec![voters.collect()],
@@ -126,8 +122,7 @@ impl<'a> Census<'a> {
         );
 
         for voter in view.voters.iter_mut().flatten() {
-            let own_word = votes.get(&voter.node).or(earlier.get(&voter.node));
-            voter.is_working &= own_word == Some(&true);
+            voter.is_working &= votes.get(&voter.node) == Some(&true);
         }
         Group {
             wanted: wanted.to_vec(),

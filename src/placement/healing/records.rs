@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Duration, Feature, NodeId};
+use sterna_core::{Duration, NodeId};
 
 use super::Step;
 use super::spread::keeps_spread;
@@ -141,7 +141,7 @@ impl Revision {
     /// The next revision, in which a node stays in or out, as it is, for this time from now on.
     ///
     /// # Errors
-    /// The topology lacks the node, or the time or the cluster version does not allow it.
+    /// The topology lacks the node, or the time is not allowed.
     pub fn hold(
         &self,
         name: &str,
@@ -167,7 +167,7 @@ impl Revision {
     /// The next revision, in which a node is not held, and its earlier failures no longer count. It is this one if they do not already.
     ///
     /// # Errors
-    /// The topology lacks the node, or the cluster version has no holds.
+    /// The topology lacks the node.
     pub fn release(&self, name: &str, entry: ChangeEntry) -> Result<Self, ChangeError> {
         self.check_holdable(name)?;
 
@@ -219,8 +219,6 @@ impl Revision {
     }
 
     fn check_holdable(&self, name: &str) -> Result<(), ChangeError> {
-        self.require(Feature::SelfHealing, "holds")?;
-
         let topology = Topology::parse("topology", &self.text)?;
         if topology.node_named(name).is_none() {
             return Err(ChangeError::Impossible(format!(

@@ -122,7 +122,6 @@ impl Cluster {
             &topology,
             &self.revision.layout(&topology, id("x1")),
             testimonies.iter().map(|(node, it)| (*node, it)).collect(),
-            &BTreeMap::new(),
         );
         look(&census, &topology)
     }
@@ -445,20 +444,6 @@ fn steps_are_no_conflict_for_an_operator_and_are_stored() {
 }
 
 #[test]
-fn earlier_releases_see_nothing_of_it() {
-    let first = Revision::first("topology", &text(SIX)).unwrap();
-    let old = first.at_version(10, 10).unwrap();
-
-    assert_eq!(old.topology().unwrap().out_after, None);
-    assert!(old.hold("a1", WAIT, ChangeEntry::default()).is_err());
-    assert!(!serde_json::to_string(&old).unwrap().contains("healing"));
-    assert_eq!(
-        old.with_version(11).topology().unwrap().out_after,
-        Some(WAIT)
-    );
-}
-
-#[test]
 fn beside_a_dead_node_only_its_zone_may_stop() {
     assert_eq!(Cluster::new(SIX, &[]).stoppable(|_| {}), SIX.join(" "));
     assert_eq!(Cluster::new(SIX, &["a1"]).stoppable(|_| {}), "a1 a2");
@@ -479,28 +464,6 @@ fn a_replica_works_only_if_it_says_so_itself() {
         with(|it| it.votes.iter_mut().for_each(|it| it.1 = false)),
         "a1 a2"
     );
-}
-
-#[test]
-fn nodes_of_earlier_releases_count_if_they_are_ready() {
-    let revision = Revision::first("topology", &text(&["a1", "b1", "c1"])).unwrap();
-    let topology = revision.topology().unwrap();
-    let layout = revision.layout(&topology, id("x1"));
-
-    for is_ready in [true, false] {
-        let nodes = topology
-            .nodes()
-            .map(|it| (it.id, is_ready || it.name != "b1"));
-        let revision = Arc::new(revision.clone());
-        let census = Census::new(
-            revision,
-            &topology,
-            &layout,
-            BTreeMap::new(),
-            &nodes.collect(),
-        );
-        assert_eq!(census.may_stop(id("a1")), is_ready);
-    }
 }
 
 #[test]

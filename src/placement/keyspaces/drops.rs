@@ -118,10 +118,6 @@ impl Revision {
                 return Ok(undone.id_options());
             }
 
-            self.require(
-                Feature::Generations,
-                &format!("the name of the dropped keyspace `{name}`"),
-            )?;
             // A cluster that began with the file of another one has generations above its epoch.
             let generations = self.drops_of(name).filter_map(|it| it.generation);
             Ok((Some(generations.fold(self.epoch, u64::max) + 1), None))
@@ -140,7 +136,7 @@ impl Revision {
             return Ok(None);
         }
 
-        // Earlier cluster versions remember only the last drop, so there is nothing to choose.
+        // The previous cluster version remembers only the last drop, so there is nothing to choose.
         let has_choice = Feature::TokenKeyspaceIds.is_in(self.cluster_version);
         let is_meant = |it: &&&DroppedKeyspace| !has_choice || keyspace.stands_for(it.id_options());
         let Some(meant) = undoable.iter().rfind(is_meant) else {

@@ -22,7 +22,7 @@ pub use stated::{first_ids, keyspace_options, with_kept_defaults};
 
 /// A file can bring a dropped keyspace back for this long. After an hour its data is deleted.
 pub(super) const UNDO_MAX_MS: u64 = 50 * 60_000;
-/// Follows the author of a change by command. Earlier releases accept no further field in the history.
+/// Follows the author of a change by command. The previous release accepts no further field in the history.
 const BY_COMMAND: &str = " (keyspace command)";
 
 /// Options of a keyspace, as in the topology file. `null` removes one, and `"default": true` makes the keyspace the default one.
@@ -273,7 +273,7 @@ impl Revision {
     ) -> KeyspaceOptions {
         let is_redis = *options.entry("merge").or_insert(json!("lww")) == "redis";
         // Only a keyspace with `partitions` can get a size limit later.
-        if is_redis && Feature::Partitions.is_in(self.cluster_version) {
+        if is_redis {
             options.entry("partitions").or_insert(json!(1));
         }
         // Only the operator can say where the data of a confined keyspace may be.
@@ -301,7 +301,7 @@ impl Revision {
         for keyspace in &next.keyspaces {
             let is_new = !self.is_back(keyspace) && before.keyspace_named(&keyspace.name).is_none();
 
-            if is_new && Feature::Watermarks.is_in(self.cluster_version) {
+            if is_new {
                 created.insert(keyspace.id.0, at_ms);
             } else {
                 created.extend(self.created_at_ms.get_key_value(&keyspace.id.0));

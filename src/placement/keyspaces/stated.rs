@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::migrate::lift_text;
 use crate::{KeyspaceOptions, Topology};
 
 #[derive(Default, Deserialize)]
@@ -12,9 +13,9 @@ struct File {
     keyspace: Vec<KeyspaceOptions>,
 }
 
-/// The options with which each keyspace of a topology could be created again, by name. Empty if the text is no topology.
+/// The options with which each keyspace of a stored topology could be created again, by name. Empty if the text is no topology.
 pub fn keyspace_options(topology: &str) -> BTreeMap<String, KeyspaceOptions> {
-    let mut file: File = toml::from_str(topology).unwrap_or_default();
+    let mut file: File = toml::from_str(&lift_text(topology)).unwrap_or_default();
 
     let is_redis = |it: &&mut KeyspaceOptions| it.get("merge").is_some_and(|it| it == "redis");
     if let Some(first) = file.keyspace.iter_mut().find(is_redis) {
@@ -58,23 +59,4 @@ pub fn with_kept_defaults(
 pub fn first_ids(topology: &Topology) -> BTreeMap<String, u32> {
     let grown = topology.keyspaces.iter().filter(|it| it.has_grown());
     grown.map(|it| (it.name.clone(), it.first_id.0)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{ChangeEntry, Revision};
-
-    #[test]
-    fn the_options_of_an_upgraded_cache_have_its_whole_sets() {
-        let old = Revision::first("f", include_str!("../../../regions/local.toml")).unwrap();
-        let upgraded = old.with_version(8).raise(9, ChangeEntry::default());
-
-        let options = with_kept_defaults(
-            keyspace_options(&upgraded.text),
-            &upgraded.topology().unwrap(),
-        );
-        assert_eq!(options["cache"]["whole_sets"], true);
-        assert!(!options["redis"].contains_key("whole_sets"));
-    }
 }

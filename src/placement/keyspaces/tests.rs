@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 use sterna_core::growth::Decision;
-use sterna_core::{CLUSTER_VERSION, KeyspaceId};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, KeyspaceId};
 
 use crate::document::Document;
 use crate::keyspaces::UNDO_MAX_MS;
@@ -12,7 +12,7 @@ use crate::tests::{at, change};
 use crate::{AccessToken, ChangeError, Keyspace, KeyspaceChange, MergePolicy, Revision, Topology};
 
 const LOCAL: &str = include_str!("../../../regions/local.toml");
-/// A file that cluster version 7 allows.
+/// The same file without a keyspace for tables.
 static FILE: LazyLock<String> =
     LazyLock::new(|| LOCAL.replace("merge = \"tables\"", "merge = \"lww\""));
 const PAGES: &str = "[[keyspace]]\nname = \"pages\"\nmerge = \"redis\"\npartitions = 1\n";
@@ -141,7 +141,7 @@ fn wrong_commands_say_why() {
 }
 
 #[test]
-fn units_are_stored_as_earlier_releases_read_them() {
+fn units_are_stored_as_plain_numbers() {
     let with = |size, ttl, offset| {
         format!(
             "{}{PAGES}max_bytes = {size}\nttl_s = {ttl}\n[limits]\nmax_offset_ms = {offset}\n",
@@ -153,10 +153,7 @@ fn units_are_stored_as_earlier_releases_read_them() {
         with("1572864", "86400", "2000"),
     );
     assert_eq!(Revision::first("f", &text).unwrap().text, plain);
-    assert_eq!(
-        change(&cluster().with_version(7), &text).unwrap().text,
-        plain
-    );
+    assert_eq!(change(&cluster(), &text).unwrap().text, plain);
     for (size, why) in [("'1h'", "is not a size"), ("1GB", "\"10GB\"")] {
         let error = Topology::parse("f", &with(size, "1", "1")).unwrap_err();
         assert!(
@@ -174,7 +171,6 @@ fn a_reused_name_has_a_new_id_that_no_file_changes() {
         .unwrap();
     assert_ne!(id(&late, "cache"), id(&cluster(), "cache"));
     let again = || create(json!({"merge": "redis", "partitions": 4, "regions": ["eu-west"]}));
-    assert!(command(&dropped.with_version(7), "cache", again()).is_err());
     let second = command(&dropped, "cache", again()).unwrap();
     let second_id = id(&second, "cache");
     assert_ne!(second_id, id(&cluster(), "cache"));
@@ -352,7 +348,7 @@ fn neither_a_new_secret_nor_a_copy_of_a_token_gets_the_later_keyspace() {
 #[test]
 fn the_order_of_a_file_moves_nobody() {
     let above = FILE.replacen("[[keyspace]]", &format!("{PAGES}[[keyspace]]"), 1);
-    for version in [7, CLUSTER_VERSION] {
+    for version in [CLUSTER_VERSION_MIN, CLUSTER_VERSION] {
         let next = change(&cluster().with_version(version), &above).unwrap();
         assert_eq!(
             next.topology().unwrap().default_keyspace().unwrap().name,
@@ -392,32 +388,12 @@ fn a_token_keeps_its_default_keyspace() {
 }
 
 #[test]
-fn tokens_have_no_new_fields_before_the_upgrade_is_finished() {
-    let old = cluster().with_version(7);
-    assert!(with_token(&old, "a", "redis strong").is_err());
-    let old = with_token(&old, "cache", "").unwrap();
-    let next = with_token(&with_token(&old, "strong", "strong").unwrap(), "redis", "").unwrap();
-    let json = serde_json::to_string(&next.tokens).unwrap();
-    assert!(!json.contains("_keyspace"), "{json}");
-}
-
-#[test]
 fn other_changes_do_not_push_commands_out_of_the_history() {
     let mut revision = command(&cluster(), "a", create(json!({}))).unwrap();
     for _ in 0..200 {
         revision = revision.with_entry(at(0));
     }
     assert!(revision.history[0].is_by_command() && revision.history.len() == 101);
-}
-
-#[test]
-fn no_token_moves_before_the_upgrade_is_finished() {
-    let old = with_token(&cluster().with_version(7), "shop", "").unwrap();
-    let error = command(&old, "redis", KeyspaceChange::Drop).unwrap_err();
-    assert!(
-        error.to_string().contains("moving the token `shop`"),
-        "{error}"
-    );
 }
 
 #[test]
@@ -474,19 +450,13 @@ fn replaced_default() -> String {
 #[test]
 fn a_token_that_is_made_again_leads_where_it_led() {
     let file = format!("{}{PAGES}", *FILE);
-    let old = cluster().with_version(7);
-    for (base, if_revoked_first) in [
-        (old.raise(CLUSTER_VERSION, at(0)), "redis"),
-        (old, "redis"),
-        (cluster().with_version(CLUSTER_VERSION), "pages"),
-    ] {
-        let first = with_token(&base, "pages", "").unwrap();
-        let rotated = revoke(&change(&first, &file).unwrap(), "pages");
-        assert_eq!(new_token_leads_to(&rotated, "pages"), "redis");
+    let first = with_token(&cluster(), "pages", "").unwrap();
 
-        let handed_over = change(&revoke(&first, "pages"), &file).unwrap();
-        assert_eq!(new_token_leads_to(&handed_over, "pages"), if_revoked_first);
-    }
+    let rotated = revoke(&change(&first, &file).unwrap(), "pages");
+    assert_eq!(new_token_leads_to(&rotated, "pages"), "redis");
+
+    let handed_over = change(&revoke(&first, "pages"), &file).unwrap();
+    assert_eq!(new_token_leads_to(&handed_over, "pages"), "pages");
 }
 
 #[test]
@@ -500,30 +470,28 @@ fn commands_give_the_name_of_a_revoked_token_another_keyspace() {
 }
 
 #[test]
-fn an_upgrade_does_not_change_where_a_new_token_leads() {
-    for (version, wanted) in [(7, "redis"), (8, "cache")] {
-        let old = cluster().with_version(version);
-        for revision in [old.raise(CLUSTER_VERSION, at(0)), old] {
-            assert_eq!(new_token_leads_to(&revision, "cache"), wanted);
-        }
-    }
+fn a_token_of_version_7_leads_where_it_led_and_a_new_one_to_its_namesake() {
+    let mut stored = json!(cluster());
+    stored["level"] = json!(7);
+    stored["tokens"] = json!({"cache": {"hash": "", "permissions": ["read"]}});
+    let lifted = Revision::parse(stored.to_string().as_bytes()).unwrap();
+
+    assert_eq!(leads_to(&lifted, "cache"), "redis");
+    assert_eq!(new_token_leads_to(&lifted, "strong"), "strong");
+    assert_eq!(
+        new_token_leads_to(&revoke(&lifted, "cache"), "cache"),
+        "redis"
+    );
 }
 
 #[test]
 fn tokens_follow_a_file_that_replaces_the_default_keyspace() {
-    for (version, wanted) in [(7, "pages"), (8, "redis"), (CLUSTER_VERSION, "pages")] {
-        let before = with_token(&cluster().with_version(version), "app", "").unwrap();
-        let after = change(&before, &replaced_default()).unwrap();
-        assert_eq!(leads_to(&after, "app"), wanted);
+    let before = with_token(&cluster(), "app", "").unwrap();
+    let after = change(&before, &replaced_default()).unwrap();
+    assert_eq!(leads_to(&after, "app"), "pages");
 
-        let aborted = change(&after, &FILE).unwrap();
-        assert_eq!(leads_to(&aborted, "app"), "redis");
-
-        for revision in [revoke(&after, "app"), after] {
-            let stored = serde_json::to_string(&revision).unwrap();
-            assert_eq!(stored.contains("kept_defaults"), version > 8);
-        }
-    }
+    let aborted = change(&after, &FILE).unwrap();
+    assert_eq!(leads_to(&aborted, "app"), "redis");
 }
 
 #[test]
@@ -552,7 +520,7 @@ fn a_chosen_default_keyspace_overrides_the_name_and_follows_no_file() {
 }
 
 #[test]
-fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
+fn tables_refuse_other_options_and_other_kinds() {
     let cluster = Revision::first("f", LOCAL)
         .unwrap()
         .with_version(CLUSTER_VERSION);
@@ -574,11 +542,6 @@ fn tables_refuse_other_options_other_kinds_and_earlier_cluster_versions() {
         let error = command(&cluster, name, set(options)).unwrap_err();
         assert!(error.to_string().contains(why), "{error}");
     }
-    let old = cluster.clone().at_version(7, 7).unwrap();
-    assert_eq!(old.topology().unwrap().keyspace_named("tables"), None);
-    let error = command(&old, "shop", create(json!({"merge": "tables"}))).unwrap_err();
-    assert!(error.to_string().contains("upgrade finish"), "{error}");
-    assert_eq!(old.with_version(CLUSTER_VERSION), cluster);
 }
 
 #[test]
@@ -697,38 +660,4 @@ fn only_a_keyspace_that_has_grown_takes_the_writes_of_an_old_file() {
             .is_none()
     );
     assert!(grown.grown_from(&with(MergePolicy::Lww, Some(2))).is_none());
-}
-
-#[test]
-fn a_cache_of_cluster_version_8_keeps_its_whole_sets() {
-    let cache = || create(json!({"merge": "redis", "max_bytes": "1GB", "eviction": "allkeys-lru"}));
-    let whole_sets = |revision: &Revision| {
-        let topology = revision.topology().unwrap();
-        topology.keyspace_named("pages").unwrap().whole_sets
-    };
-
-    for (version, wanted) in [(7, None), (8, Some(true))] {
-        let old = command(&cluster().with_version(version), "pages", cache()).unwrap();
-        let upgraded = old.raise(CLUSTER_VERSION, at(0));
-        assert_eq!(whole_sets(&upgraded), wanted);
-
-        // The operator's file knows nothing of the option.
-        let file = format!("{}\n[[keyspace]]\nname = 'more'\nmerge = 'lww'\n", old.text);
-        assert_eq!(whole_sets(&change(&upgraded, &file).unwrap()), wanted);
-
-        let with_tags = command(&upgraded, "pages", set(json!({"whole_sets": false}))).unwrap();
-        assert_eq!(whole_sets(&with_tags), Some(false));
-
-        let unlimited = command(&upgraded, "pages", set(json!({"max_bytes": null}))).unwrap();
-        assert_eq!(whole_sets(&unlimited), None);
-        let unlimited = command(&with_tags, "pages", set(json!({"max_bytes": null}))).unwrap();
-        assert_eq!(whole_sets(&unlimited), Some(false));
-
-        let dropped = command(&upgraded, "pages", KeyspaceChange::Drop).unwrap();
-        let dropped = dropped.finish(at(0)).unwrap();
-        assert_eq!(
-            whole_sets(&command(&dropped, "pages", cache()).unwrap()),
-            None
-        );
-    }
 }

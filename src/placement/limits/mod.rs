@@ -57,7 +57,7 @@ pub(crate) enum Range {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Value {
     Set(u64),
-    /// The file leaves it out, and that differs from writing this number: for example, only later cluster versions know the option.
+    /// The file leaves it out, and so it has this default.
     Default(u64),
 }
 
@@ -84,12 +84,7 @@ pub static LIMITS: [Limit; 20] = [
         range: Range::Number(1, Limits::VALUE_BYTES_MAX as u64, |raw| {
             raw.value_bytes_max.as_ref()
         }),
-        get: |it| {
-            let set = it
-                .has_value_limit
-                .then_some(it.limits.value_bytes_max as u64);
-            Value::or_default(set, Limits::VALUE_BYTES_MAX as u64)
-        },
+        get: |it| Value::Set(it.limits.value_bytes_max as u64),
         set: |limits, value| limits.value_bytes_max = size(value),
     },
     Limit {

@@ -94,7 +94,7 @@ fn a_plan_names_each_changed_limit_its_harm_and_when_it_acts() {
     assert_eq!(
         before.describe_change(&next),
         [
-            "change limits: key_bytes_max 8192 -> 100, value_bytes_max default -> 1048576, scrub_every_ms 72000000 -> 86400000"
+            "change limits: key_bytes_max 8192 -> 100, value_bytes_max 8388608 -> 1048576, scrub_every_ms 72000000 -> 86400000"
         ]
     );
     assert_eq!(

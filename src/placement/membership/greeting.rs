@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Feature, NodeId};
+use sterna_core::{CLUSTER_VERSION_MIN, NodeId};
 
 use super::lineage::Lineage;
 use super::twins::Announcement;
@@ -29,7 +29,7 @@ pub struct Greeting {
     pub(super) revision: Option<String>,
     /// From a newcomer: why it cannot join.
     pub(super) obstacle: Option<String>,
-    /// Where the sender runs. Earlier releases do not say.
+    /// Where the sender runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) addresses: Option<Addresses>,
     /// The nodes that have announced their addresses.
@@ -114,8 +114,7 @@ impl Greeting {
     /// The sender's replica of the topology may have been replaced while it was down. It would then read an old revision there for ever.
     /// The nodes of its region cannot tell, so they always offer theirs.
     pub(super) fn needs_revision(&self, peer: &Self, is_neighbour: bool) -> bool {
-        let may_be_replaced = is_neighbour && Feature::SelfHealing.is_in(peer.cluster_version);
-        self.has_missed(peer) || may_be_replaced && self.is_behind(peer)
+        self.has_missed(peer) || is_neighbour && self.is_behind(peer)
     }
 
     fn is_behind(&self, peer: &Self) -> bool {
@@ -131,19 +130,35 @@ impl Greeting {
 
         let have_met = !self.lineage.founders.is_disjoint(&peer.lineage.founders);
 
-        // Earlier releases note no founders, so the data directories that they have made can only be trusted.
+        // The releases before 0.4 noted no founders, so the data directories that they have made can only be trusted.
         let are_both_inherited = [self, peer].iter().all(|it| it.lineage.is_inherited);
         let is_plausible = are_both_inherited || self.ancestry.shares_a_change(&peer.ancestry);
-        have_met
-            || is_plausible && self.may_have_earlier_releases() && peer.may_have_earlier_releases()
+        have_met || is_plausible && self.may_have_old_disks() && peer.may_have_old_disks()
     }
 
-    /// Whether the cluster may have nodes that have never greeted.
-    pub(super) fn may_have_earlier_releases(&self) -> bool {
+    /// Whether the cluster may have data directories whose nodes have never greeted.
+    ///
+    /// With an id, that ends at the first change which has a hash in the ancestry, such as `sterna upgrade finish`. The cluster version
+    /// cannot tell, because it is lifted before the nodes have met.
+    fn may_have_old_disks(&self) -> bool {
         if self.lineage.id.is_some() {
-            !Feature::Greetings.is_in(self.cluster_version)
+            let has_joined_epoch = self.epoch >= self.lineage.joined_epoch;
+            has_joined_epoch && self.ancestry.hashes.is_empty()
         } else {
             self.lineage.is_inherited
         }
+    }
+
+    /// The sender's cluster version, if this release cannot run at it.
+    ///
+    /// An empty node has none yet. The previous release then names the version that its file needs, which may be any. It may even take
+    /// the lineage of this node before it takes the version, and could never learn that without the connection. So after the first
+    /// greeting, only a change or the joining of a cluster shows that the version is real.
+    pub(super) fn outdated_version(&self, is_first: bool) -> Option<u16> {
+        let has_cluster = self.epoch > 0 || self.lineage.joined_version > 0;
+        let has_version = has_cluster || is_first && !self.lineage.is_blank();
+
+        let is_outdated = has_version && self.cluster_version < CLUSTER_VERSION_MIN;
+        is_outdated.then_some(self.cluster_version)
     }
 }

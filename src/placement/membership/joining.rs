@@ -36,8 +36,14 @@ pub(super) fn decide(
     let may_have_rival_groups = have_all_met || !cluster.nodes().all(|node| is_in_file(node.id));
     let has_quorum = has_quorum(region, file);
     // At epoch 0, a restart would not help: the node would use its file again.
-    let can_restart = revision.epoch > 0 || cluster.is_same(file);
+    let can_restart = revision.epoch > 0 || revision.has_same_topology(file);
     if (may_have_rival_groups || !has_quorum) && lineage.is_blank() && can_restart {
+        return Joining::WithoutStore;
+    }
+
+    // Before the first change, no revision is replicated. So only a restart gives the node what its file cannot say.
+    let lacks_defaults = revision.epoch == 0 && !revision.kept_defaults.is_empty();
+    if lacks_defaults && lineage.is_blank() && can_restart {
         return Joining::WithoutStore;
     }
 

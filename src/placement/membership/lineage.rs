@@ -26,13 +26,13 @@ pub struct Lineage {
     pub founders: BTreeSet<u64>,
     /// The keyspaces in which these may have accepted writes. [`METADATA`] stands for changes of the topology and of tokens.
     pub(super) written: BTreeSet<KeyspaceId>,
-    /// An earlier release has taken part, so `founders` and `written` are incomplete.
+    /// A release before 0.4 has taken part, so `founders` and `written` are incomplete.
     pub is_inherited: bool,
     /// The nodes of each topology whose nodes have all met. If there are any, the Raft groups that span regions may exist.
     pub(super) met: BTreeSet<NodeId>,
     /// The epoch of the cluster when this node joined it. Until it has that topology, it serves no clients.
     pub(super) joined_epoch: u64,
-    /// The cluster version then. The node's own revision has it only later, and must not admit earlier releases meanwhile.
+    /// The cluster version then. The node's own revision has it only later.
     pub(super) joined_version: u16,
     /// This node has joined, and a region that it has not heard since may have a later topology than its own region.
     pub(super) may_lack_changes: bool,
@@ -53,7 +53,7 @@ impl Lineage {
         }
     }
 
-    /// For a data directory of an earlier release.
+    /// For a data directory of a release before 0.4.
     pub fn inherited(random: u64) -> Self {
         Self {
             is_inherited: true,

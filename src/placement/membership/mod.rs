@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Duration, Feature, KeyspaceId, NodeId};
+use sterna_core::{Duration, KeyspaceId, NodeId};
 
 use crate::ancestry::Ancestry;
 use crate::{Region, Revision, Topology};
@@ -81,8 +81,8 @@ pub enum Verdict {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Peer {
     member: Member,
-    /// Its last greeting. An earlier release sends none.
-    greeting: Option<Arc<Greeting>>,
+    /// Its last greeting.
+    greeting: Arc<Greeting>,
     /// Why this node cannot join the peer's cluster.
     obstacle: Option<String>,
 }
@@ -90,13 +90,12 @@ struct Peer {
 impl Peer {
     /// Whether it says that the sender of `own` was removed.
     fn has_removed(&self, own: &Greeting) -> bool {
-        let greeting = self.greeting.as_ref();
-        greeting.is_some_and(|it| it.has_removed(own) && own.relation(it) == Relation::Removed)
+        self.greeting.has_removed(own) && own.relation(&self.greeting) == Relation::Removed
     }
 
     /// Its revision, if it has sent that because the sender of `own` has missed it.
     fn offer(&self, own: &Greeting, me: &Member) -> Option<&str> {
-        let theirs = self.greeting.as_ref()?;
+        let theirs = &self.greeting;
         let revision = theirs.revision.as_deref()?;
         let is_needed = own.needs_revision(theirs, self.member.region == me.region);
         (is_needed && own.relation(theirs) == Relation::Kin).then_some(revision)
@@ -157,15 +156,15 @@ impl Membership {
         }
     }
 
-    /// A greeting has arrived. `None`: a node of an earlier release has connected.
-    pub fn on_greeting(&mut self, connection: u64, member: Member, greeting: Option<Greeting>) {
+    /// A greeting has arrived, and has no [`Self::outdated_version`].
+    pub fn on_greeting(&mut self, connection: u64, member: Member, greeting: Greeting) {
         if self.topology.regions.len() > 1 && member.region != self.config.me.region {
             self.listening_ticks = 0;
         }
 
         let peer = Peer {
             member,
-            greeting: greeting.map(Arc::new),
+            greeting: Arc::new(greeting),
             obstacle: None,
         };
         self.peers.insert(connection, peer);
@@ -252,10 +251,7 @@ impl Membership {
     }
 
     fn learn_from(&mut self, own: &Greeting, peer: &mut Peer) {
-        let Some(theirs) = peer.greeting.clone() else {
-            self.stored.lineage.is_inherited |= self.judge(own, peer) == Verdict::Replicate;
-            return;
-        };
+        let theirs = Arc::clone(&peer.greeting);
 
         match own.relation(&theirs) {
             Relation::Kin => self.merge(own, &theirs),
@@ -334,10 +330,8 @@ impl Membership {
         self.stored.lineage.met.extend(&own.nodes);
 
         // Nodes with the same topology agree on the one that draws the id.
-        let has_same_topology = |peer: &Peer| {
-            let greeting = peer.greeting.as_ref();
-            greeting.is_some_and(|it| it.epoch == own.epoch && it.nodes == own.nodes)
-        };
+        let has_same_topology =
+            |peer: &Peer| peer.greeting.epoch == own.epoch && peer.greeting.nodes == own.nodes;
         if own.nodes.first() == Some(&me)
             && !own.lineage.is_blank()
             && self.is_current()
@@ -362,10 +356,7 @@ impl Membership {
 
     /// A later revision that the node should use, from the greeting of a peer.
     pub fn missed_revision(&self) -> Option<Revision> {
-        let has_revision = |it: &Arc<Greeting>| it.revision.is_some();
-        let offering = self
-            .heard()
-            .filter(|peer| peer.greeting.as_ref().is_some_and(has_revision));
+        let offering = self.heard().filter(|peer| peer.greeting.revision.is_some());
         let offers = offering.filter_map(|peer| peer.offer(&self.greeting(), &self.config.me));
         let revisions = offers.filter_map(|it| Revision::parse(it.as_bytes()).ok());
         revisions.max_by_key(|it| it.epoch)
@@ -376,7 +367,7 @@ impl Membership {
     /// The first change makes one node's file the topology of all, which drops the keyspaces that only other files have. So the cluster
     /// must make no change by itself then.
     pub fn files_differ(&self) -> bool {
-        let mut greetings = self.kin().flat_map(|peer| &peer.greeting);
+        let mut greetings = self.kin().map(|peer| &peer.greeting);
         self.file_hash.is_some() && greetings.any(|it| it.file_hash != self.file_hash)
     }
 
@@ -385,9 +376,10 @@ impl Membership {
         self.listening_ticks > 0 || !self.remembered.is_empty()
     }
 
-    /// Whether nodes of earlier releases may still connect.
-    pub fn may_have_earlier_releases(&self) -> bool {
-        self.greeting().may_have_earlier_releases()
+    /// The cluster version of a peer that must be refused, because it runs below what this release supports.
+    pub fn outdated_version(&self, connection: u64, greeting: &Greeting) -> Option<u16> {
+        let is_first = !self.peers.contains_key(&connection);
+        greeting.outdated_version(is_first)
     }
 
     /// What this node says on a connection.
@@ -398,13 +390,12 @@ impl Membership {
         };
 
         // The revision has the hashes of the tokens, so only the nodes in it get it.
-        let is_invited = peer.greeting.as_ref().is_some_and(|theirs| {
-            own.relation(theirs) == Relation::PeerIsNew && self.judge(&own, peer) != Verdict::NotNow
-        });
+        let relation = own.relation(&peer.greeting);
+        let is_invited =
+            relation == Relation::PeerIsNew && self.judge(&own, peer) != Verdict::NotNow;
         let is_neighbour = peer.member.region == self.config.me.region;
-        let is_behind = peer.greeting.as_ref().is_some_and(|theirs| {
-            theirs.needs_revision(&own, is_neighbour) && own.relation(theirs) == Relation::Kin
-        });
+        let is_behind =
+            relation == Relation::Kin && peer.greeting.needs_revision(&own, is_neighbour);
         if is_invited && self.is_current() || is_behind {
             #[expect(
                 clippy::expect_used,
@@ -455,16 +446,8 @@ impl Membership {
         if self.stored.restart_with.is_some() || self.successor.is_some() {
             return Verdict::NotNow;
         }
-        let Some(theirs) = &peer.greeting else {
-            // Once the node's revision has that version, the handshake refuses such a peer.
-            let must_greet = Feature::Greetings.is_in(own.lineage.joined_version);
-            return if must_greet {
-                Verdict::NotNow
-            } else {
-                Verdict::Replicate
-            };
-        };
 
+        let theirs = &peer.greeting;
         let may_become_kin = match own.relation(theirs) {
             Relation::Kin if own.has_missed(theirs) && theirs.revision.is_none() => {
                 return Verdict::Wait;
@@ -494,8 +477,8 @@ impl Membership {
 
     /// Whether a peer has a cluster that this node should join.
     fn is_older(&self, own: &Greeting, peer: &Peer) -> bool {
-        let relation = peer.greeting.as_ref().map(|theirs| own.relation(theirs));
-        relation == Some(Relation::PeerIsOlder) && self.judge(own, peer) == Verdict::Wait
+        own.relation(&peer.greeting) == Relation::PeerIsOlder
+            && self.judge(own, peer) == Verdict::Wait
     }
 
     /// The connected nodes of this cluster.
@@ -518,15 +501,14 @@ impl Membership {
         let mut heard = BTreeSet::new();
         let mut is_vouched_for = false;
         for peer in self.kin() {
-            let greeting = peer.greeting.as_ref();
-            let epoch = greeting.map_or(0, |it| it.epoch.max(it.lineage.joined_epoch));
+            let theirs = &peer.greeting;
+            let epoch = theirs.epoch.max(theirs.lineage.joined_epoch);
             if epoch > self.revision.epoch {
                 return false;
             }
 
             heard.insert(peer.member.id());
-            is_vouched_for |= peer.member.region == *own_region
-                && greeting.is_none_or(|it| !it.lineage.may_lack_changes);
+            is_vouched_for |= peer.member.region == *own_region && !theirs.lineage.may_lack_changes;
         }
 
         // A single node may have been cut off. Half of a region includes a node of each majority.

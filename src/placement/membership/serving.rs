@@ -92,8 +92,7 @@ impl Membership {
     /// Why an empty node waits. Of the `unanswered` nodes, it names only those that may still have data.
     fn wait_for_data(&self, own: &Greeting, mut unanswered: Vec<String>) -> Hold {
         for peer in self.peers.values() {
-            let greeting = peer.greeting.as_ref();
-            if greeting.is_some_and(|theirs| own.misses_data_with(theirs)) {
+            if own.misses_data_with(&peer.greeting) {
                 unanswered.retain(|name| *name != peer.member.node);
             }
         }
@@ -119,7 +118,7 @@ impl Membership {
         let is_local = listed.is_some_and(|it| it.regions.contains(&RegionId::of(&me.region)));
 
         let may_store = |peer: &&Peer| !is_local || peer.member.region == me.region;
-        let mut greetings = self.kin().filter(may_store).flat_map(|it| &it.greeting);
+        let mut greetings = self.kin().filter(may_store).map(|it| &it.greeting);
         greetings.all(|it| it.lineage.covers(keyspace))
     }
 
@@ -127,8 +126,7 @@ impl Membership {
     pub fn may_lack_changes(&self, region: &str) -> bool {
         let mut answers = BTreeMap::new();
         for peer in self.kin().filter(|peer| peer.member.region == region) {
-            let greeting = peer.greeting.as_ref();
-            let lacks = greeting.is_some_and(|it| it.lineage.may_lack_changes);
+            let lacks = peer.greeting.lineage.may_lack_changes;
 
             // A connection from before the node lost its disk may not have timed out yet.
             *answers.entry(peer.member.id()).or_insert(false) |= lacks;
@@ -146,7 +144,7 @@ impl Membership {
         let own = self.greeting();
         let is_ahead = |it: &Greeting| it.epoch > epoch && own.relation(it) == Relation::Kin;
         let mut peers = self.heard().filter(|it| !lost.contains(&it.member.id()));
-        let found = peers.find(|peer| peer.greeting.as_deref().is_some_and(is_ahead));
+        let found = peers.find(|peer| is_ahead(&peer.greeting));
         found.map(|peer| &peer.member)
     }
 
@@ -160,10 +158,11 @@ impl Membership {
         let own = self.greeting();
         let mut others: BTreeMap<Option<ClusterId>, Vec<&Peer>> = BTreeMap::new();
         for peer in self.heard() {
-            if let Some(theirs) = &peer.greeting
-                && self.judge(&own, peer) == Verdict::Apart
-            {
-                others.entry(theirs.lineage.id).or_default().push(peer);
+            if self.judge(&own, peer) == Verdict::Apart {
+                others
+                    .entry(peer.greeting.lineage.id)
+                    .or_default()
+                    .push(peer);
             }
         }
 
@@ -173,7 +172,7 @@ impl Membership {
 
     fn split_from(&self, own: &Greeting, others: &[&Peer]) -> Option<Split> {
         let first = others.first()?;
-        let theirs = first.greeting.as_ref()?;
+        let theirs = &first.greeting;
         let kin = self.kin().map(|peer| &peer.member);
         let here = Side {
             id: own.lineage.id,
@@ -186,8 +185,7 @@ impl Membership {
 
         // A node that was removed, or only exports, must not stop a cluster.
         let is_rival = |peer: &&Peer| {
-            let only_exports = peer.greeting.as_ref().is_some_and(|it| it.only_exports);
-            !only_exports && !self.revision.removed.contains(&peer.member.node)
+            !peer.greeting.only_exports && !self.revision.removed.contains(&peer.member.node)
         };
         // Nor must a cluster stop one that was founded on machines which it has removed.
         let has_left = theirs.removed.contains(&own.sender) && !own.nodes.contains(&theirs.sender);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 use sterna_core::growth::Decision;
 use sterna_core::node::METADATA;
-use sterna_core::{KeyspaceId, NodeId};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, KeyspaceId, NodeId};
 
 use super::Verdict::{Apart, NotNow, Replicate, Wait};
 use super::{
@@ -53,9 +53,9 @@ fn file(nodes: &str) -> Revision {
     Revision::first("file", &text(nodes)).unwrap()
 }
 
-/// A revision at epoch 1 and cluster version 9.
+/// A revision at epoch 1 and the previous cluster version.
 fn changed(nodes: &str) -> Revision {
-    file(nodes).raise(9, ChangeEntry::default())
+    file(nodes).raise(CLUSTER_VERSION_MIN, ChangeEntry::default())
 }
 
 fn with_carts_in_us(nodes: &str) -> Revision {
@@ -108,7 +108,7 @@ fn adopt(node: &mut Membership, revision: Revision) {
 fn greet(from: &Membership, to: &mut Membership) -> Verdict {
     let connection = number(&from.config.me.node);
     let greeting = from.greeting_on(number(&to.config.me.node));
-    to.on_greeting(connection, from.config.me.clone(), Some(greeting));
+    to.on_greeting(connection, from.config.me.clone(), greeting);
     to.verdict(connection)
 }
 
@@ -245,45 +245,72 @@ fn only_a_newcomer_in_the_topology_gets_the_revision() {
 }
 
 #[test]
-fn volumes_of_earlier_releases_are_accepted_until_version_9() {
-    for (version, verdict) in [(8, Replicate), (9, Apart)] {
-        let mut us = of_cluster(1, "us-1", file(TWO).with_version(version));
+fn old_volumes_are_accepted_until_the_first_change_after_the_upgrade() {
+    for (revision, verdict) in [(file(THREE), Replicate), (changed(THREE), Apart)] {
+        let mut us = of_cluster(1, "us-1", revision);
         us.stored.lineage.is_inherited = true;
-        assert_eq!(meet(&mut us, &mut inherited("eu-1", TWO)), [verdict; 2]);
-    }
-}
 
-#[test]
-fn a_node_that_is_joining_goes_by_the_version_of_its_cluster() {
-    for (version, for_volume, for_release) in [(8, Replicate, Replicate), (9, Apart, NotNow)] {
+        // A node that is joining does not have that change yet.
         let mut eu = empty("eu-1", THREE);
-        let mut us = of_cluster(1, "us-1", file(THREE).with_version(version));
-        us.stored.lineage.is_inherited = true;
         meet(&mut eu, &mut us);
-        assert_eq!(
-            meet(&mut eu, &mut inherited("ap-1", THREE)),
-            [for_volume; 2]
-        );
 
-        eu.on_greeting(0, member("ap-1"), None);
-        assert_eq!(eu.verdict(0), for_release);
+        for node in [&mut us, &mut eu] {
+            assert_eq!(meet(node, &mut inherited("ap-1", THREE)), [verdict; 2]);
+        }
     }
 }
 
 #[test]
-fn volumes_of_earlier_releases_are_foreign_until_such_a_release_has_connected() {
+fn old_volumes_are_foreign_to_a_cluster_that_has_never_had_any() {
     let mut us = of_cluster(1, "us-1", file(THREE));
-    let mut eu = of_cluster(1, "eu-1", file(THREE));
     assert_eq!(meet(&mut us, &mut inherited("ap-1", THREE)), [Apart; 2]);
+}
 
-    eu.on_greeting(0, member("ap-1"), None);
-    meet(&mut us, &mut eu);
-    assert_eq!(meet(&mut us, &mut inherited("ap-1", THREE)), [Replicate; 2]);
+#[test]
+fn a_peer_below_the_lowest_version_is_refused_unless_it_was_empty_when_it_connected() {
+    let at_version = |node: &Membership, cluster_version| Greeting {
+        cluster_version,
+        ..node.greeting()
+    };
+    let mut us = written("us-1", TWO);
+    let with_data = written("eu-1", TWO);
+    assert_eq!(
+        us.outdated_version(0, &at_version(&with_data, 10)),
+        Some(10)
+    );
+    assert_eq!(us.outdated_version(0, &at_version(&with_data, 11)), None);
+
+    let without_data = at_version(&empty("eu-1", TWO), 1);
+    assert_eq!(us.outdated_version(0, &without_data), None);
+
+    us.on_greeting(0, member("eu-1"), without_data);
+    assert_eq!(us.outdated_version(0, &at_version(&with_data, 1)), None);
+
+    // Through a peer that joins an older cluster afterwards, this node would lift that cluster, and lock its nodes out.
+    let mut joined = at_version(&with_data, 10);
+    joined.lineage = joined.lineage.for_newcomer(0, 10);
+    let with_change = at_version(&of_cluster(1, "eu-1", changed(TWO)), 10);
+    for later in [joined, with_change] {
+        assert_eq!(us.outdated_version(0, &later), Some(10));
+    }
+}
+
+#[test]
+fn an_empty_node_gets_the_kept_defaults_of_a_cluster_without_changes() {
+    let cache = "[[keyspace]]\nname = 'cache'\nmerge = 'redis'\npartitions = 1\nmax_bytes = '1GB'\neviction = 'allkeys-lru'\n";
+    let file = Revision::first("file", &(text(TWO) + cache)).unwrap();
+    let stored = serde_json::to_vec(&file.with_version(8)).unwrap();
+    let lifted = Revision::parse(&stored).unwrap();
+
+    let mut eu = start("eu-1", Lineage::empty(2), file);
+    meet(&mut eu, &mut of_cluster(1, "us-1", lifted.clone()));
+    assert_eq!(eu.stored().restart_with, Some(lifted));
 }
 
 #[test]
 fn a_disk_that_was_replaced_during_a_rollback_of_all_nodes_is_known_by_its_history() {
-    let revision = file(TWO).raise(8, at(1));
+    let mut revision = file(TWO).raise(CLUSTER_VERSION_MIN, at(1));
+    revision.ancestors.clear();
     let mut us = of_cluster(1, "us-1", revision.clone());
     let mut eu = start("eu-1", Lineage::inherited(2), revision);
     assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
@@ -301,7 +328,7 @@ fn forced(nodes: &str, at_ms: u64) -> Revision {
 
 #[test]
 fn a_home_on_an_old_disk_is_behind_and_stays_apart_if_it_has_made_changes() {
-    let mut eu = of_cluster(1, "eu-1", changed(TWO).raise(9, at(1)));
+    let mut eu = of_cluster(1, "eu-1", changed(TWO).raise(CLUSTER_VERSION_MIN, at(1)));
     let mut us = of_cluster(1, "us-1", changed(TWO));
     assert_eq!(meet(&mut us, &mut eu), [Replicate; 2]);
     let (nobody, lost) = (BTreeSet::new(), BTreeSet::from([member("eu-1").id()]));
@@ -309,14 +336,14 @@ fn a_home_on_an_old_disk_is_behind_and_stays_apart_if_it_has_made_changes() {
     assert_eq!(us.node_ahead_of(2, &nobody), None);
     assert_eq!(us.node_ahead_of(1, &lost), None);
 
-    adopt(&mut us, changed(TWO).raise(9, at(2)));
+    adopt(&mut us, changed(TWO).raise(CLUSTER_VERSION_MIN, at(2)));
     assert_eq!(meet(&mut us, &mut eu), [Apart; 2]);
     assert!(eu.split().unwrap().has_diverged);
 }
 
 #[test]
 fn a_node_gets_the_revision_from_one_that_was_added_in_its_absence() {
-    let later = changed(THREE).raise(9, at(1));
+    let later = changed(THREE).raise(CLUSTER_VERSION_MIN, at(1));
     let mut eu = of_cluster(1, "eu-1", changed(TWO));
     let mut ap = of_cluster(1, "ap-1", later.clone());
     assert_eq!(greet(&ap, &mut eu), Wait);
@@ -333,7 +360,7 @@ fn a_node_gets_the_revision_from_one_that_was_added_in_its_absence() {
 #[test]
 fn a_removed_node_serves_nothing_even_if_it_has_changes_of_its_own() {
     let mut eu = of_cluster(1, "eu-1", forced("eu-1 ap-1", 1));
-    let mut us = of_cluster(1, "us-1", changed(THREE).raise(9, at(2)));
+    let mut us = of_cluster(1, "us-1", changed(THREE).raise(CLUSTER_VERSION_MIN, at(2)));
     us.listening_ticks = 1;
     assert_eq!(us.hold(), Some(Hold::Listening));
 
@@ -467,7 +494,7 @@ fn a_wiped_home_must_hear_half_of_each_region_and_have_its_epoch() {
 fn a_dead_connection_does_not_speak_for_a_wiped_home() {
     let mut eu = of_cluster(1, "eu-1", changed(THREE));
     let before = of_cluster(1, "us-1", changed(THREE));
-    eu.on_greeting(0, member("us-1"), Some(before.greeting_on(0)));
+    eu.on_greeting(0, member("us-1"), before.greeting_on(0));
     assert!(!eu.may_lack_changes("us"));
 
     meet(&mut eu, &mut empty("us-1", THREE));
@@ -546,11 +573,17 @@ fn one_roster_keeps_all_empty_nodes_from_founding_a_cluster() {
 
 #[test]
 fn a_region_that_has_begun_with_a_higher_version_brings_no_store_into_the_cluster() {
-    let newer = || start("eu-1", Lineage::empty(2), file(TWO).with_version(10));
+    let newer = || {
+        start(
+            "eu-1",
+            Lineage::empty(2),
+            file(TWO).with_version(CLUSTER_VERSION),
+        )
+    };
 
     let mut written = newer();
     written.on_write(carts());
-    assert!(obstacle(written, changed(TWO)).contains("cluster version 10"));
+    assert!(obstacle(written, changed(TWO)).contains("cluster version 12"));
 
     let mut blank = newer();
     meet(&mut blank, &mut of_cluster(1, "us-1", changed(TWO)));

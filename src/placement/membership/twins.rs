@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Feature, NodeId};
+use sterna_core::NodeId;
 
 use super::greeting::Relation;
 use super::{Greeting, Membership, Peer};
@@ -72,29 +72,26 @@ impl Membership {
 
     /// Whether this node must announce its addresses, although its own topology has them already.
     pub fn must_announce(&self) -> bool {
-        if !Feature::Twins.is_in(self.revision.cluster_version) {
-            return false;
-        }
         if self.revision.epoch > 0 {
             return self.revision.awaits_announcement(&self.config.me.node);
         }
 
         // Before the first change, each node has only its own file. So one that has joined empty cannot see by itself that it has moved.
         let has_joined = self.stored.lineage.joined_version > 0;
-        let mut greetings = self.kin().flat_map(|peer| &peer.greeting);
+        let mut greetings = self.kin().map(|peer| &peer.greeting);
         has_joined && greetings.any(|it| it.expects_elsewhere) && !self.files_differ()
     }
 
     /// The connected nodes that run at the addresses which the topology gives them, each with the epoch that it has stored.
     pub fn nodes_in_place(&self) -> BTreeMap<NodeId, u64> {
-        let greetings = self.kin().flat_map(|peer| &peer.greeting);
+        let greetings = self.kin().map(|peer| &peer.greeting);
         let in_place = greetings.filter(|it| it.addresses == self.topology.addresses(it.sender));
         in_place.map(|it| (it.sender, it.epoch)).collect()
     }
 
     /// See [`Greeting::expects_elsewhere`].
     pub(super) fn expects_elsewhere(&self, peer: &Peer) -> bool {
-        let actual = peer.greeting.as_ref().and_then(|it| it.addresses.as_ref());
+        let actual = peer.greeting.addresses.as_ref();
         let listed = self.topology.addresses(peer.member.id());
         self.revision.epoch == 0 && actual.zip(listed).is_some_and(|(it, listed)| *it != listed)
     }
@@ -115,10 +112,10 @@ impl Membership {
         let own = self.greeting();
 
         for (&connection, peer) in &self.peers {
-            let greeting = peer.greeting.as_ref();
-            let Some(theirs) = greeting.filter(|it| own.relation(it) == Relation::Replaced) else {
+            let theirs = &peer.greeting;
+            if own.relation(theirs) != Relation::Replaced {
                 continue;
-            };
+            }
 
             if let Some(successor) = theirs.successor_of(&own)
                 && !own.only_exports

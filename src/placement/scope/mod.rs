@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sterna_core::node::{Layout, METADATA, SettledReport};
-use sterna_core::{Feature, NodeId, PartitionId, RegionId};
+use sterna_core::{NodeId, PartitionId, RegionId};
 
 use super::{Region, Revision, Topology, TopologyError};
 
@@ -81,8 +81,7 @@ impl Revision {
     /// # Errors
     /// A text is damaged, or of another release.
     pub fn set_scope(&mut self, before: &Self, is_forced: bool) -> Result<(), TopologyError> {
-        let has_scope = Feature::ChangeScopes.is_in(self.cluster_version);
-        if self.unfinished.is_empty() || is_forced || !has_scope {
+        if self.unfinished.is_empty() || is_forced {
             self.scope = None;
             return Ok(());
         }

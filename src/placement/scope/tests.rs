@@ -144,20 +144,6 @@ fn a_new_keyspace_waits_for_nodes_only_without_a_majority() {
 }
 
 #[test]
-fn nothing_new_is_stored_below_version_11() {
-    let text = text().replace("out_after_s = 600\n", "");
-    let earlier = Revision::first("file", &text).unwrap().with_version(10);
-    let created = apply(&earlier, &(text + NEW));
-
-    let json = serde_json::to_string(&created).unwrap();
-    assert!(
-        !json.contains("founders") && !json.contains("scope"),
-        "{json}"
-    );
-    assert_eq!(waits(&created, &["eu-1"]), "eu-1 in-eu in-us new");
-}
-
-#[test]
 fn founders_last_until_their_group_moves_and_never_return() {
     let with_new = text() + NEW;
     let created = apply(&first(), &with_new);

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use sterna_core::{Feature, Priority, RegionId, TrafficPolicy};
+use sterna_core::{Priority, RegionId, TrafficPolicy};
 
 use super::document::Document;
 use super::{ChangeEntry, ChangeError, Keyspace, Revision, Topology, TopologyError};
@@ -149,13 +149,12 @@ impl Revision {
     /// The next revision, in which a cap is set or removed. This revision if nothing changes.
     ///
     /// # Errors
-    /// The regions are wrong, or the cluster version is too low.
+    /// The regions are wrong.
     pub fn change_cap(
         &self,
         change: &CapChange,
         mut entry: ChangeEntry,
     ) -> Result<Self, ChangeError> {
-        self.require(Feature::TrafficPolicy, "caps")?;
         let before = Topology::parse("topology", &self.text)?;
         for name in [&change.from, &change.to] {
             if !before.has_region_named(name) {
@@ -191,7 +190,6 @@ impl Revision {
             epoch: self.epoch + 1,
             text,
             unfinished: unfinished.collect::<Result<_, _>>()?,
-            deferred_text: None,
             ..self.clone()
         })
     }

@@ -109,26 +109,6 @@ fn an_abort_keeps_what_was_set_during_the_change() {
 }
 
 #[test]
-fn caps_and_priorities_wait_for_version_9() {
-    // Earlier releases refuse the option even with its default value.
-    let text = format!("{LOCAL}{CAP}{KEYSPACE}priority = \"normal\"\n");
-    let old = Revision::first("f", &text)
-        .unwrap()
-        .at_version(8, 1)
-        .unwrap();
-    assert!(!old.text.contains("priority") && !old.text.contains("[[cap]]"));
-    assert!(old.topology().unwrap().keyspace_named("logs").is_some());
-    assert_eq!(old.raise(9, at(0)).text, text);
-
-    for refused in [
-        with_cap(&old, "eu-west", Some(1.0)),
-        with_priority(&old, "normal"),
-    ] {
-        assert!(refused.unwrap_err().to_string().contains("upgrade finish"));
-    }
-}
-
-#[test]
 fn mistakes_are_refused_with_their_remedy() {
     for (entry, remedy) in [
         (CAP.replace("eu-west", "mars"), "use one of us-east"),

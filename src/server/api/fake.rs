@@ -572,8 +572,6 @@ fn topology(limits: Limits) -> Topology {
     Topology {
         cluster: "test".to_owned(),
         partitions: PARTITIONS,
-        has_value_limit: true,
-        drains_zones: true,
         even_placement: None,
         encrypted_volumes: None,
         out_after: None,

@@ -18,8 +18,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns when all nodes that answer use this epoch or a later one, or after [`WAIT_MAX`]. Names those that have not confirmed it.
 ///
-/// It asks for their reports, because earlier releases know that question, and because it reaches a node behind a cut link through a
-/// third one, as the change does.
+/// It asks for their reports, because that question reaches a node behind a cut link through a third one, as the change does.
 pub(crate) async fn await_adoption(node: &impl NodeHandle, epoch: u64) -> Unconfirmed {
     await_nodes(node, epoch, 1).await
 }

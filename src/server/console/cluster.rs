@@ -130,10 +130,7 @@ impl<'a> Cluster<'a> {
 
     /// The upgrade in progress, if any node supports a cluster version above the active one.
     pub(super) fn upgrade(&self) -> Option<Upgrade> {
-        let nodes = self
-            .topology
-            .nodes()
-            .filter(|node| !self.survey.has_earlier_release(node.id));
+        let nodes = self.topology.nodes();
         let reports = nodes.filter_map(|node| self.survey.node(node.id)?.last.as_ref());
         let versions = reports.map(|(report, _)| report.state.known_version);
         let versions: Vec<u16> = versions.collect();

@@ -15,7 +15,7 @@ use super::survey::ANSWER_TIMEOUT;
 /// The answer to [`Question::Credentials`]. It is no part of a node's report, because a cluster may have thousands of tokens.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CredentialsReport {
-    /// The epoch of the node's tokens and revocations. Only earlier releases read it.
+    /// The epoch of the node's tokens and revocations. Only the previous release reads it.
     epoch: u64,
     /// The hash of the public key in the node's certificate.
     key_hash: Option<String>,

@@ -46,7 +46,6 @@ pub(crate) async fn check_space_for_limits<N: NodeHandle>(
         return Ok(());
     }
 
-    // Earlier releases know this question, too.
     let question = &Question::Report { after_ms: u64::MAX };
     let answers = present.nodes().map(|node| async move {
         let answer = ask::<N, Report>(console, node.id, question, ANSWER_TIMEOUT).await;
@@ -63,8 +62,8 @@ pub(crate) async fn check_space_for_limits<N: NodeHandle>(
     Ok(())
 }
 
-/// Refuses the revision that begins a growth if the copy would take a node below `disk_low_bytes`. Nodes that cannot answer, such as
-/// those of an earlier release, are not checked.
+/// Refuses the revision that begins a growth if the copy would take a node below `disk_low_bytes`. Nodes that do not answer are
+/// not checked.
 pub(crate) async fn check_space_for_growth<N: NodeHandle>(
     console: &Console<N>,
     growing: &Revision,

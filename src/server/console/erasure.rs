@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use sterna_core::{Data, Duration, Feature, KeyspaceId, NodeId, Outcome, ReadWhat, Write, WriteOp};
+use sterna_core::{Data, Duration, KeyspaceId, NodeId, Outcome, ReadWhat, Write, WriteOp};
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::erasure::{EraseReply, EraseRequest, ErasedNames, NameHash};
 use tokio::time::sleep;
@@ -131,7 +131,7 @@ pub(super) async fn catch_up<N: NodeHandle>(api: Api<N>) -> Infallible {
     loop {
         sleep(CATCH_UP_PAUSE).await;
         let current = api.node.view().metadata_version;
-        if current == version || !api.supports(Feature::Purges) {
+        if current == version {
             continue;
         }
 

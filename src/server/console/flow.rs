@@ -18,7 +18,7 @@ use super::survey::Survey;
 /// Changes with a greater lag are not merely in flight.
 const LATE_MS: u64 = 5_000;
 
-/// The replication from one region to another. `sterna status` reads it, also from earlier releases, which lack most fields.
+/// The replication from one region to another. `sterna status` reads it.
 #[derive(Serialize, Deserialize)]
 pub struct Flow {
     /// All keyspaces together.
@@ -29,7 +29,6 @@ pub struct Flow {
     /// The operator's limit, if there is one.
     pub cap_mbit: Option<f64>,
     /// The keyspaces with a backlog, a scan or recent traffic.
-    #[serde(default)]
     pub keyspaces: Vec<KeyspaceFlow>,
     /// Whether the sender's messages reach the receiver.
     #[serde(skip)]
@@ -122,7 +121,7 @@ impl Flow {
 
         let backlog = sending.map(|end| total_backlog(&end.all()));
         let total = Progress {
-            // Nodes of earlier releases report these two, but only for the whole link.
+            // These two also count the keyspaces that a report leaves out.
             lag_ms: receivers.iter().filter_map(|it| it.lag_ms).max(),
             backlog: senders
                 .iter()
@@ -181,11 +180,11 @@ impl Progress {
 }
 
 impl<'a> End<'a> {
-    /// `None` if no node has answered, or if one runs an earlier release, so that sums would lack its part.
+    /// `None` if no node has answered.
     fn new(reports: &[&'a RegionReport]) -> Option<Self> {
         let mut keyspaces: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for report in reports {
-            for (keyspace, flow) in report.keyspaces.as_ref()? {
+            for (keyspace, flow) in &report.keyspaces {
                 keyspaces.entry(*keyspace).or_default().push(flow);
             }
         }

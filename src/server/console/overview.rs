@@ -181,7 +181,6 @@ fn node_entry<'a>(cluster: &Cluster<'_>, node: &'a NodeDescriptor) -> NodeEntry<
         state: match survey.report(node.id) {
             Some(report) if report.state.not_ready.is_empty() => "ready",
             Some(_) => "not_ready",
-            None if survey.has_earlier_release(node.id) => "earlier_release",
             None => "unreachable",
         },
         health: node_health(cluster, node),

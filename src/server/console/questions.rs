@@ -53,7 +53,6 @@ pub(super) struct KeyQuestion {
     /// The key in its stored form.
     pub(super) key: Blob,
     /// The elements to skip.
-    #[serde(default)]
     pub(super) offset: u16,
 }
 

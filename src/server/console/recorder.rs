@@ -28,9 +28,7 @@ pub(super) struct Sample {
     pub(super) http: Traffic,
     pub(super) redis: Traffic,
     /// The error replies to Redis clients, by kind.
-    #[serde(default)]
     pub(super) redis_errors: BTreeMap<String, u64>,
-    #[serde(default)]
     pub(super) evictions: u64,
     pub(super) conflicts: u64,
     /// The greatest lag behind another region at the end of the step.

@@ -43,16 +43,12 @@ pub(super) struct Report {
     pub(super) sent: Vec<(RegionId, u64)>,
     pub(super) samples: Vec<Sample>,
     /// The strong partitions that the node leads.
-    #[serde(default)]
     pub(super) strong_leading: Vec<(KeyspaceId, u16)>,
     /// The stages of writes in the last 10 to 15 seconds.
-    #[serde(default)]
     pub(super) stages: StageTotals,
     /// See [`View::fill_percent`](sterna_core::node::View::fill_percent).
-    #[serde(default)]
     pub(super) fill_percent: Vec<(KeyspaceId, u64)>,
     /// The nodes of another cluster that the node has met.
-    #[serde(default)]
     pub(super) apart_from: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) contention: Vec<RecentContention>,
@@ -73,7 +69,6 @@ pub(super) struct Report {
     /// The keyspaces with a partition whose copy would take over [`COPY_SECONDS_MAX`], and the size of that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) large_partitions: Vec<(KeyspaceId, u64)>,
-    /// `None` from a node of an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) testimony: Option<Testimony>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -118,9 +113,7 @@ pub(super) struct RegionReport {
     pub(super) lag_ms: Option<u64>,
     /// Changes that the region has not acknowledged.
     pub(super) backlog: u64,
-    /// `None` from a node of an earlier release.
-    #[serde(default)]
-    pub(super) keyspaces: Option<Vec<(KeyspaceId, FlowReport)>>,
+    pub(super) keyspaces: Vec<(KeyspaceId, FlowReport)>,
 }
 
 /// The replication of one keyspace with another region.
@@ -147,13 +140,9 @@ pub(super) struct KeyspaceReport {
     /// The keys that the node's own clients request most.
     pub(super) busiest: Vec<BusyKey>,
     /// The requests of the node's own clients for all keys.
-    #[serde(default)]
     pub(super) requests_per_second: f64,
-    #[serde(default)]
     pub(super) cache: Option<CacheStats>,
-    #[serde(default)]
     pub(super) slow_commands: Vec<SlowCommand>,
-    #[serde(default)]
     pub(super) cross_slot_commands: Vec<String>,
 }
 
@@ -216,7 +205,7 @@ impl Report {
             is_heard: other.is_reachable,
             lag_ms: other.lag.map(millis),
             backlog: other.backlog,
-            keyspaces: Some(flow_reports(api, *region, other)),
+            keyspaces: flow_reports(api, *region, other),
         });
         let strong_leading = view.leaders.iter().filter(|(partition, leader)| {
             let keyspace = api.topology.keyspace(partition.keyspace);

@@ -153,27 +153,16 @@ impl Survey {
         topology: &'a Topology,
         layout: &Layout,
     ) -> Census<'a> {
-        let (mut testimonies, mut earlier) = (BTreeMap::new(), BTreeMap::new());
-        for node in topology.nodes() {
-            let Some(report) = self.report(node.id) else {
-                continue;
-            };
-            match &report.testimony {
-                Some(testimony) => _ = testimonies.insert(node.id, testimony),
-                None => _ = earlier.insert(node.id, report.state.not_ready.is_empty()),
-            }
-        }
-        Census::new(revision, topology, layout, testimonies, &earlier)
-    }
-
-    pub(super) fn has_earlier_release(&self, node: NodeId) -> bool {
-        self.node(node)
-            .is_some_and(|known| known.contact == Err(NoAnswer::EarlierRelease))
+        let testimonies = topology.nodes().filter_map(|node| {
+            let testimony = self.report(node.id)?.testimony.as_ref()?;
+            Some((node.id, testimony))
+        });
+        Census::new(revision, topology, layout, testimonies.collect())
     }
 
     /// Whether a node should have answered, and has not.
     pub(super) fn is_silent(&self, node: NodeId) -> bool {
-        self.report(node).is_none() && !self.has_earlier_release(node)
+        self.report(node).is_none()
     }
 
     /// Whether a node is silent, and no node that answers is connected to it.

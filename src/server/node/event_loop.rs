@@ -639,7 +639,7 @@ fn log_report(shared: &NodeState, report: &Report) {
             partition = name_partition(partition),
             peer = name(*peer),
             %error,
-            "cannot decode the changes of another region: if the peer runs an earlier release, upgrade it"
+            "cannot decode the changes of another region: check that the peer runs the same release, with `sterna upgrade status`"
         ),
         Report::WrongClocks(found) => {
             shared.set_warning("clocks", clock_warning(topology, me, found));

@@ -1,13 +1,12 @@
 //! How a node with an empty data directory learns the cluster version, and stores it with the topology.
 //!
-//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a version, accepts
-//! peers of any release, holds back the writes of clients, and asks the other nodes:
+//! Such a node cannot tell whether it founds a cluster or joins one: the topology file is the same. So it begins without a version,
+//! holds back the writes of clients, and asks the other nodes:
 //!
 //! - If one of them has a version, the node joins, and adopts that version.
-//! - If one runs a release that cannot be asked, the node takes the cluster version of the stored topology, or else that of its file.
 //! - If **no** node of the topology has a version, the cluster is new, and begins with the newest version that all nodes support.
 //!
-//! Absent nodes may run an earlier release, or have data, so the node waits for them. With `--start-empty`, it becomes ready without a
+//! Absent nodes may run the previous release, or have data, so the node waits for them. With `--start-empty`, it becomes ready without a
 //! version instead. The first write then fixes the newest version that the connected nodes support.
 //!
 //! A node that finds a running cluster is *joining*, and serves no clients: while the others refuse it because their topology does not
@@ -20,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sterna_core::node::{Message, VersionReport, View};
-use sterna_core::{CLUSTER_VERSION, Duration, Feature, NodeId, Time};
+use sterna_core::{CLUSTER_VERSION, Duration, NodeId, Time};
 use sterna_net::{Lane, Network};
 use sterna_placement::Revision;
 use sterna_storage::file;
@@ -28,7 +27,7 @@ use tokio::sync::Notify;
 
 use super::handle::Handle;
 use super::json_file;
-use super::membership::files::note_earlier_release;
+use super::migrate::note_earlier_release;
 
 /// How long a node whose partitions are available waits for absent nodes before it is ready without a cluster version.
 const ABSENT_WAIT: Duration = Duration::from_secs(5);
@@ -61,13 +60,6 @@ pub fn store_revision(data: &Path, revision: &Revision) -> io::Result<()> {
     json_file::write(data, TOPOLOGY_FILE, &serde_json::to_vec(revision)?)
 }
 
-/// Whether an earlier release has stored the topology; blocks. Those do so at each change, and at each start before the first change. They
-/// would reject a further field, so the sign is that they write no newline at the end.
-pub(super) fn is_stored_by_earlier_release(data: &Path) -> io::Result<bool> {
-    let stored = json_file::read(data, TOPOLOGY_FILE)?;
-    Ok(stored.is_some_and(|json| !json.ends_with(b"\n")))
-}
-
 /// Whether the node with this data directory has yet to learn the cluster version; blocks.
 pub fn has_no_version(data: &Path) -> bool {
     let has = |name: &str| data.join(name).exists();
@@ -97,8 +89,6 @@ pub(super) enum Decision {
     Found(u16),
     /// Another node has a cluster version.
     Join(VersionReport),
-    /// A peer runs a release that cannot be asked, and supports the cluster versions up to this one.
-    JoinEarlierRelease(u16),
     /// These nodes have not answered.
     Wait(Vec<NodeId>),
 }
@@ -117,9 +107,6 @@ fn decide(peers: &BTreeMap<NodeId, Option<u16>>, reports: &Reports) -> Decision 
         .flatten()
         .copied()
         .fold(CLUSTER_VERSION, u16::min);
-    if !Feature::Founding.is_in(known) {
-        return Decision::JoinEarlierRelease(known);
-    }
     let absent = peers.keys().filter(|node| !reports.contains_key(node));
     let absent: Vec<NodeId> = absent.copied().collect();
     if absent.is_empty() {
@@ -223,7 +210,7 @@ impl Founding {
         // After the first change, the cluster version comes with the stored topology.
         let founded = reports.filter(|report| report.epoch == 0);
         let newest = founded.map(|report| report.cluster_version).max()?;
-        (Feature::Founding.is_in(newest) && newest > own.cluster_version).then_some(newest)
+        (newest > own.cluster_version).then_some(newest)
     }
 
     /// Sets the cluster version of this node, and tells the others.
@@ -295,9 +282,7 @@ impl Founding {
         let state = self.lock();
         let message = Message::ClusterVersion(state.own);
         for peer in network.stats() {
-            if is_receiver(peer.peer)
-                && peer.cluster_version >= Some(Feature::Founding.cluster_version())
-            {
+            if is_receiver(peer.peer) && peer.is_connected {
                 network.send(peer.peer, Lane::of(&message), &message);
             }
         }
@@ -367,7 +352,7 @@ pub(super) fn report_of(revision: &Revision) -> VersionReport {
     VersionReport {
         epoch: revision.epoch,
         cluster_version: revision.cluster_version,
-        topology_version: revision.topology_version(),
+        topology_version: revision.cluster_version,
     }
 }
 
@@ -395,8 +380,12 @@ mod tests {
             (new, Some(None), Decision::Found(CLUSTER_VERSION)),
             (new, None, Decision::Wait(vec![B])),
             (None, None, Decision::Wait(vec![B])),
-            (Some(6), None, Decision::JoinEarlierRelease(6)),
-            (new, Some(Some(report(0, 4))), Decision::Join(report(0, 4))),
+            (Some(11), Some(None), Decision::Found(11)),
+            (
+                new,
+                Some(Some(report(0, 11))),
+                Decision::Join(report(0, 11)),
+            ),
         ] {
             let peers = BTreeMap::from([(A, new), (B, b_knows)]);
             let mut reports = BTreeMap::from([(A, None)]);
@@ -424,13 +413,13 @@ mod tests {
     fn only_the_version_of_a_founding_spreads_to_nodes_that_have_one() {
         for (own, other, wanted) in [
             (
-                report(0, 1),
+                report(0, 11),
                 report(0, CLUSTER_VERSION),
                 Some(CLUSTER_VERSION),
             ),
-            (report(0, 1), report(0, 4), None),
-            (report(0, 4), report(1, CLUSTER_VERSION), None),
-            (report(1, 4), report(0, CLUSTER_VERSION), None),
+            (report(0, 11), report(0, 11), None),
+            (report(0, 11), report(1, CLUSTER_VERSION), None),
+            (report(1, 11), report(0, CLUSTER_VERSION), None),
         ] {
             let founding = Founding::new(Some(own));
             founding.lock().reports.insert(A, Some(other));

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use sterna_core::node::{CALLER_GRACE, Layout, METADATA, View};
 use sterna_core::{
-    CLUSTER_VERSION, Duration, Feature, KeyspaceId, NodeId, Outcome, PartitionId, RegionId,
-    Request, Time, Unavailable, Wall,
+    CLUSTER_VERSION, Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, Request, Time,
+    Unavailable, Wall,
 };
 use sterna_net::{Expiries, Identity, NetStats, Network, NetworkError};
 use sterna_placement::healing::Observer;
@@ -588,7 +588,6 @@ impl Handle {
         let revision = self.revision();
         revision.epoch == 0
             && self.shared.founding.has_version()
-            && Feature::Founding.is_in(revision.cluster_version)
             && view
                 .lowest_version
                 .is_some_and(|cluster_version| cluster_version < revision.cluster_version)

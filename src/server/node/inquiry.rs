@@ -9,8 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use sterna_core::node::{Inquiry, InquiryBody, Message};
-use sterna_core::{Duration, Feature, KeyspaceId, NodeId};
-use sterna_net::NetStats;
+use sterna_core::{Duration, KeyspaceId, NodeId};
 use tokio::sync::{self, mpsc};
 use tokio::time::{Instant, timeout_at};
 
@@ -40,9 +39,6 @@ pub enum NoAnswer {
     /// The node is down, cut off, or too slow.
     #[error("it does not answer")]
     Unreachable,
-    /// The node is connected, but its release has no inquiries.
-    #[error("it runs an earlier release, which cannot answer")]
-    EarlierRelease,
     /// The node has answered with this error.
     #[error("{0}")]
     Failed(String),
@@ -147,9 +143,6 @@ impl Handle {
             .network
             .stats_of(target)
             .filter(|peer| peer.is_connected);
-        if direct.as_ref().is_some_and(|peer| !knows_inquiries(peer)) {
-            return Err(NoAnswer::EarlierRelease);
-        }
         let (inquiry, mut replies, _open) =
             shared.open_inquiry(target, InquiryBody::Question(question));
         let inquiry = Inquiry {
@@ -314,7 +307,7 @@ impl NodeState {
     /// The nearest connected node of each region, without the target.
     fn relays(&self, target: NodeId) -> Vec<NodeId> {
         let mut peers = self.network.stats();
-        peers.retain(|peer| peer.peer != target && knows_inquiries(peer));
+        peers.retain(|peer| peer.peer != target && peer.is_connected);
         peers.sort_by_key(|peer| peer.rtt);
         let layout = self.layout.load();
         let mut relays = BTreeMap::new();
@@ -326,19 +319,10 @@ impl NodeState {
         relays.into_values().collect()
     }
 
-    /// Returns whether the inquiry was queued. A node of an earlier release gets none: it would close the connection.
+    /// Returns whether the inquiry was queued.
     fn send_inquiry(&self, to: NodeId, inquiry: Inquiry) -> bool {
-        let message = Message::Inquiry(Box::new(inquiry));
-        self.network
-            .stats_of(to)
-            .is_some_and(|peer| knows_inquiries(&peer))
-            && self.send(to, message)
+        self.send(to, Message::Inquiry(Box::new(inquiry)))
     }
-}
-
-fn knows_inquiries(peer: &NetStats) -> bool {
-    peer.cluster_version
-        .is_some_and(|cluster_version| Feature::Inquiries.is_in(cluster_version))
 }
 
 async fn reply_before(deadline: Instant, replies: &mut mpsc::Receiver<Reply>) -> Option<Reply> {

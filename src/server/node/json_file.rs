@@ -1,6 +1,6 @@
 //! The JSON files of a data directory, each with a checksum and a second copy. All functions block.
 //!
-//! Earlier releases must still read these files, and some reject a field that they do not know. So the checksum is a last line of
+//! The previous release must still read these files, and rejects a field that it does not know. So the checksum is a last line of
 //! white space: a space for each bit that is 0, and a tab for each that is 1. It is thus replaced together with the content, and a
 //! file that an earlier release has written simply has none.
 //!

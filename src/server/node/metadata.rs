@@ -558,11 +558,7 @@ impl Handle {
                     return Ok(current);
                 }
                 self.check_version(&current, cluster_version)?;
-                let mut next = current.raise(cluster_version, entry);
-                if !self.is_inherited() {
-                    next.kept_defaults.forget_earlier_versions();
-                }
-                next
+                current.raise(cluster_version, entry)
             }
             MetadataChange::CreateToken(name, token) => {
                 current.change_token(&name, Some(token), entry)?
@@ -680,7 +676,7 @@ impl Handle {
     }
 
     /// Refuses a revision that would undo changes. Greetings keep it out, unless it was made while the nodes connected, or has come
-    /// through an earlier release or a node that had neither revision.
+    /// through a node that had neither revision.
     pub(super) fn check_origin(&self, stored: &Revision) -> Result<(), TopologyChangeError> {
         if !stored.has_diverged_from(&self.revision()) {
             return Ok(());

@@ -20,6 +20,7 @@ mod json_file;
 mod latency;
 mod membership;
 mod metadata;
+mod migrate;
 mod observer;
 mod outage;
 mod pubsub;

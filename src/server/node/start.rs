@@ -34,6 +34,7 @@ use super::json_file;
 use super::latency::LatencyRecorder;
 use super::membership::files::MEMBERSHIP_FILE;
 use super::membership::{self, SharedMembership};
+use super::migrate::store_lifted_topology;
 use super::pubsub::{self, PubSub};
 use super::purge::LogOrders;
 use super::quota::{self, Quota};
@@ -182,6 +183,7 @@ impl RunningNode {
         layout.stranded = load_stranded(&options, &layout).await?;
         let has_version = has_version(&options).await?;
         let membership = open_membership(&options, has_version).await?;
+        lift_topology(&options).await?;
         let store_options = StoreOptions {
             node: options.node,
             partitions: topology.partitions,
@@ -261,6 +263,9 @@ impl RunningNode {
             Some(Err(error)) => return Err(store_error(data, error, &options.topology)),
             None => return Err(StartError::Interrupted),
         };
+        if options.mode == StartMode::ExportOnly {
+            node.only_export();
+        }
         let awaited = &options.roster.nodes;
         if !awaited.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
             node.expect_data_elsewhere(now.time);
@@ -443,6 +448,14 @@ async fn has_version(options: &StartOptions) -> Result<bool, StartError> {
     });
     let is_new = marked.await.ok_or(StartError::Interrupted)??;
     Ok(!is_new)
+}
+
+async fn lift_topology(options: &StartOptions) -> Result<(), StartError> {
+    let data = options.data.path().to_owned();
+    let stored = Tasks::blocking(move || {
+        store_lifted_topology(&data).map_err(|error| StartError::Directory { data, error })
+    });
+    stored.await.ok_or(StartError::Interrupted)?
 }
 
 /// Gives each JSON file a checksum and an intact copy. Call this after the lineage is open, which notes who has written the topology.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use sterna_core::node::{Layout, METADATA, SettledReport};
 use sterna_core::{
-    CLUSTER_VERSION, Data, Duration, FIRST_CLUSTER_VERSION, FieldValue, NodeId, Operation, Outcome,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Data, Duration, FieldValue, NodeId, Operation, Outcome,
     PartitionId, ReadWhat, Token, Write, WriteOp, codec,
 };
 use sterna_net::PeerInfo;
@@ -113,13 +113,11 @@ pub(super) async fn watch(
                 .was_removed(&handle.leaving_together());
             handle.greet_removed();
         }
-        let is_member = if founding.has_version() {
-            !is_removed && watch.follow().await
-        } else {
-            !is_removed && watch.learn_version().await
-        };
-        if !is_member {
+        if is_removed || founding.has_version() && !watch.follow().await {
             return handle.on_removed(watch.data).await;
+        }
+        if !founding.has_version() {
+            watch.learn_version().await;
         }
         if let Some(cluster_version) = founding.missed_version() {
             watch
@@ -135,20 +133,16 @@ pub(super) async fn watch(
 }
 
 impl Watch {
-    /// Makes one attempt to learn the cluster version; see `founding.rs`. Returns whether this node is still in the topology.
-    async fn learn_version(&mut self) -> bool {
+    /// Makes one attempt to learn the cluster version; see `founding.rs`.
+    async fn learn_version(&mut self) {
         let handle = self.handle.clone();
-        let (shared, file) = (&handle.shared, Revision::clone(&handle.revision()));
+        let shared = &handle.shared;
         let now = shared.clock.time();
         shared.founding.broadcast_version(&shared.network);
-        let (cluster_version, in_use) = match shared.founding.decide(&shared.network) {
-            Decision::Found(cluster_version) => (cluster_version, cluster_version),
-            Decision::Join(report) => (report.cluster_version, report.topology_version),
-            Decision::JoinEarlierRelease(known) => match handle.read_revision(None).await {
-                Ok(None) => (file.topology_version().min(known), FIRST_CLUSTER_VERSION),
-                Ok(Some(_)) | Err(TopologyChangeError::Damaged(_)) => return self.follow().await,
-                Err(_) => return true,
-            },
+        let cluster_version = match shared.founding.decide(&shared.network) {
+            Decision::Found(cluster_version) => cluster_version,
+            // The previous release may run below that while it has no writes. It then takes the version of this node.
+            Decision::Join(report) => report.cluster_version.max(CLUSTER_VERSION_MIN),
             Decision::Wait(absent) if shared.founding.must_give_up(now) => {
                 let topology = handle.topology();
                 let absent = absent.iter().filter_map(|node| topology.node(*node));
@@ -165,18 +159,13 @@ impl Watch {
                     absent = absent.join(", "),
                     "the first write came while nodes are absent, so the cluster begins without them"
                 );
-                (known, known)
+                known
             }
-            Decision::Wait(_) => return true,
+            Decision::Wait(_) => return,
         };
-        // If the file is invalid at that cluster version, the stored topology will replace it, if there is one.
-        let revision = file.clone().at_version(cluster_version, in_use);
-        self.use_version(revision.unwrap_or(Revision {
-            cluster_version,
-            ..file
-        }))
-        .await;
-        true
+
+        self.use_version(handle.revision().with_version(cluster_version))
+            .await;
     }
 
     /// Switches to the first revision with a newly learned cluster version.

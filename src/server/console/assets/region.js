@@ -16,7 +16,6 @@ const NODE_STATES = {
   ready: ["ok", "Ready"],
   not_ready: ["warning", "Not ready"],
   unreachable: ["critical", "Unreachable"],
-  earlier_release: ["info", "Earlier release"],
 };
 
 const COLUMNS = ["Node", "State", "Zone", "Version", ">Uptime", ">Leaders", ">Data", ">Free disk", ">CPU", ">Memory", ">Certificate expires"];

@@ -49,8 +49,7 @@ function flowCard(title, shown) {
 function rows({ from, to, flow }) {
   const link = `${from} → ${to}`;
   const total = [link, flow.cap_mbit ? `All (cap ${flow.cap_mbit} Mbit/s)` : "All", ...figures(flow)];
-  // Behind a load balancer, a node of an earlier release may answer.
-  const keyspaces = (flow.keyspaces ?? []).map((keyspace) => {
+  const keyspaces = flow.keyspaces.map((keyspace) => {
     const { name, priority } = keyspace;
     return [h("span.muted", null, link), priority === "normal" ? name : `${name} (${priority} priority)`, ...figures(keyspace)];
   });

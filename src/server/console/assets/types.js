@@ -49,7 +49,7 @@
  * @property {string} zone
  * @property {string} http
  * @property {string | null} redis
- * @property {"ready" | "not_ready" | "unreachable" | "earlier_release"} state
+ * @property {"ready" | "not_ready" | "unreachable"} state
  * @property {Health} health
  * @property {string | null} via
  * @property {Figure} report_age_ms

@@ -441,8 +441,6 @@ fn of_versions(cluster: &Cluster<'_>) -> Option<Finding> {
                 .entry(&report.state.version)
                 .or_default()
                 .push(node);
-        } else if cluster.survey.has_earlier_release(node.id) {
-            versions.entry("an earlier release").or_default().push(node);
         }
     }
     if versions.len() > 1 {

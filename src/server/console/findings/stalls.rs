@@ -70,7 +70,7 @@ fn advice(cause: StallCause, from: &str, to: &str) -> String {
             "The timestamps of the changes are ahead of the clocks in {to}, and wait for them. Set the clocks that are wrong."
         ),
         StallCause::Undecodable => format!(
-            "The changes arrive, but cannot be decoded. If nodes in {from} run an earlier release, upgrade them."
+            "The changes arrive, but cannot be decoded. Check that the nodes in {from} run the same release, with `sterna upgrade status`."
         ),
         StallCause::Merging => format!(
             "The changes have arrived, but {to} does not merge them. Check its disks, and whether the keyspace is full."

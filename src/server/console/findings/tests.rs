@@ -77,7 +77,7 @@ fn with_keyspaces<T>(
             is_heard: true,
             lag_ms: Some(80),
             backlog: 0,
-            keyspaces: Some(Vec::new()),
+            keyspaces: Vec::new(),
         });
         report.regions = regions.collect();
         Ok(report)
@@ -144,7 +144,7 @@ fn set_backlog(answers: &mut Answers, history: [u64; 7]) {
                 backlog,
                 ..FlowReport::default()
             };
-            other.keyspaces = Some(vec![(KeyspaceId::of("default"), flow)]);
+            other.keyspaces = vec![(KeyspaceId::of("default"), flow)];
         }
     }
 }
@@ -173,20 +173,6 @@ fn a_region_that_catches_up_has_a_time_left_for_the_backlog_of_all_senders() {
 
         let found = findings(cluster, &links);
         assert!(found[0].advice.ends_with("in 35 seconds."), "{found:?}");
-    });
-}
-
-#[test]
-fn a_sender_of_an_earlier_release_leaves_the_time_unknown() {
-    let change = |answers: &mut Answers| {
-        for other in reports(answers, "us-east-2").flat_map(|report| &mut report.regions) {
-            other.keyspaces = None;
-        }
-    };
-    with_cluster(CLUSTER_VERSION - 1, change, |cluster| {
-        let links = links(cluster.topology, cluster.survey);
-        assert_eq!(links[0].a_to_b.total.catch_up_ms, None);
-        assert_eq!(links[0].b_to_a.total.catch_up_ms, Some(0));
     });
 }
 
@@ -386,16 +372,17 @@ fn disks_certificates_and_clocks_are_named_with_the_worst_first() {
 }
 
 #[test]
-fn nodes_of_an_earlier_release_are_not_called_down() {
+fn the_nodes_of_each_release_are_named() {
     let mixed = found_at(CLUSTER_VERSION - 1, |answers| {
         for name in &NODES[1..] {
-            answers.insert(name, Err(NoAnswer::EarlierRelease));
+            let report = answers.get_mut(name).unwrap().as_mut().unwrap();
+            report.state.version = "0.9".to_owned();
         }
     });
     assert_eq!(
         mixed,
         [
-            "Info mixed_versions: The nodes run different releases: 1.0 on us-east-1; an earlier release on us-east-2, us-east-3, eu-west-1 and 5 more."
+            "Info mixed_versions: The nodes run different releases: 0.9 on us-east-2, us-east-3, eu-west-1 and 5 more; 1.0 on us-east-1."
         ]
     );
     assert!(
@@ -749,11 +736,7 @@ fn a_token_for_one_keyspace_learns_nothing_of_the_others() {
         kill(answers, &["ap-northeast-3"]);
 
         for report in reports(answers, "us") {
-            for (id, _) in report
-                .regions
-                .iter_mut()
-                .flat_map(|it| it.keyspaces.iter_mut().flatten())
-            {
+            for (id, _) in report.regions.iter_mut().flat_map(|it| &mut it.keyspaces) {
                 *id = keyspace;
             }
             let stall = Stall {
@@ -846,7 +829,7 @@ fn a_silent_region_lacks_only_the_revocations_since_it_was_last_heard() {
             is_heard: false,
             lag_ms: Some(60_000),
             backlog: 0,
-            keyspaces: None,
+            keyspaces: Vec::new(),
         });
         survey.on_answer(
             NodeId::of("us-east-1"),

@@ -30,7 +30,6 @@ pub struct NodeList {
     /// For each keyspace in each region that answers.
     pub spares: Vec<Spares>,
     /// For people: one for each region that does not answer.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 
@@ -63,7 +62,6 @@ pub struct NodeHealth {
     /// Why it may not stop.
     pub why_not: Option<String>,
     /// The nodes that do not answer, and so keep it from stopping.
-    #[serde(default)]
     pub waits_for: Vec<String>,
 }
 

@@ -13,7 +13,6 @@ use super::Refusal;
 
 /// What happens to the replicas of a node that is down or out. `None` for other nodes.
 pub(in crate::console) fn outlook(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<String> {
-    // A node of an earlier release is up, although it does not testify.
     let is_out = cluster.topology.out.contains(&node.id);
     if !is_out && !cluster.survey.is_silent(node.id) && cluster.census.down_for(node.id).is_none() {
         return None;

@@ -67,7 +67,7 @@ pub(crate) fn check_comparison<N: NodeHandle>(
     if !key.is_empty() {
         check_stored_key(&api.topology.limits, key)?;
     }
-    api.check_inspection_version()
+    Ok(())
 }
 
 /// Reads a key in every region, after [`check_comparison`] has passed.
@@ -169,6 +169,6 @@ async fn ask_node<N: NodeHandle>(
     let answer = ask(console, node, &question, WAIT_MAX).await;
     answer.map(|it| it.value).map_err(|why| match why {
         NoAnswer::Unreachable => SILENT.to_owned(),
-        NoAnswer::EarlierRelease | NoAnswer::Failed(_) => why.to_string(),
+        NoAnswer::Failed(_) => why.to_string(),
     })
 }

@@ -77,9 +77,7 @@ impl Unfinished {
                 0,
                 "does not answer: start it, or remove it from the topology if it is gone for good",
             ),
-            NoAnswer::EarlierRelease | NoAnswer::Failed(_) => {
-                Self::new(0, format!("cannot take part: {cause}"))
-            }
+            NoAnswer::Failed(_) => Self::new(0, format!("cannot take part: {cause}")),
         }
     }
 

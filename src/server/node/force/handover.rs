@@ -21,12 +21,11 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 /// How long a node may take to report. A link that is slower could also be the cause of a failed read, so nothing follows from that.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// A part of the report that a node gives to the console. Nodes of earlier releases give it, too.
+/// A part of the report that a node gives to the console.
 #[derive(Deserialize)]
 struct Report {
     state: ReportedState,
     regions: Vec<ReportedRegion>,
-    #[serde(default)]
     strong_leading: Vec<IgnoredAny>,
 }
 

@@ -7,15 +7,16 @@ use std::path::Path;
 use sterna_placement::membership::{Lineage, StoredMembership};
 use sterna_storage::file;
 
-use crate::node::founding::{has_no_version, is_stored_by_earlier_release, store_version};
+use crate::node::founding::{has_no_version, store_version};
 use crate::node::json_file;
+use crate::node::migrate::note_earlier_release;
 
-/// In the data directory. Earlier releases ignore it.
+/// In the data directory.
 pub(in crate::node) const MEMBERSHIP_FILE: &str = "cluster.json";
 /// Where a store without writes goes when its node joins a cluster.
 const UNUSED_STORE: &str = "store.unused";
 
-fn read(data: &Path) -> io::Result<Option<StoredMembership>> {
+pub(in crate::node) fn read(data: &Path) -> io::Result<Option<StoredMembership>> {
     let Some(bytes) = json_file::read(data, MEMBERSHIP_FILE)? else {
         return Ok(None);
     };
@@ -27,31 +28,8 @@ fn read(data: &Path) -> io::Result<Option<StoredMembership>> {
     })
 }
 
-pub(super) fn write(data: &Path, stored: &StoredMembership) -> io::Result<()> {
+pub(in crate::node) fn write(data: &Path, stored: &StoredMembership) -> io::Result<()> {
     json_file::write(data, MEMBERSHIP_FILE, &serde_json::to_vec(stored)?)
-}
-
-/// Notes if an earlier release has run here, perhaps after a rollback: the store may have writes that the lineage lacks.
-pub(in crate::node) fn note_earlier_release(data: &Path) -> io::Result<()> {
-    if !is_stored_by_earlier_release(data)? {
-        return Ok(());
-    }
-
-    let before = read(data)?;
-    let mut lineage = match &before {
-        Some(stored) => stored.lineage.clone(),
-        None => Lineage::empty(fastrand::u64(..)),
-    };
-    lineage.is_inherited = true;
-
-    let stored = StoredMembership {
-        lineage,
-        restart_with: None,
-    };
-    if before.as_ref() != Some(&stored) {
-        write(data, &stored)?;
-    }
-    Ok(())
 }
 
 /// The lineage of a data directory. Call this before the store is created: a store without a lineage is of an earlier release.
@@ -106,36 +84,4 @@ pub fn complete_joining(data: &Path) -> io::Result<()> {
 
     store_version(data, &revision)?;
     write(data, &stored)
-}
-
-#[cfg(test)]
-mod tests {
-    use sterna_placement::Revision;
-
-    use super::*;
-
-    #[test]
-    fn a_store_that_an_earlier_release_has_used_meanwhile_is_not_empty() {
-        let revision =
-            Revision::first("f", include_str!("../../../../regions/single.toml")).unwrap();
-        let starts_empty = false;
-
-        for is_stored_again in [false, true] {
-            let directory = tempfile::tempdir().unwrap();
-            let data = directory.path();
-            open_lineage(data, starts_empty).unwrap();
-            store_version(data, &revision).unwrap();
-            assert!(!open_lineage(data, starts_empty).unwrap().is_inherited);
-
-            fs::write(
-                data.join("topology.json"),
-                serde_json::to_vec(&revision).unwrap(),
-            )
-            .unwrap();
-            if is_stored_again {
-                store_version(data, &revision).unwrap();
-            }
-            assert!(open_lineage(data, starts_empty).unwrap().is_inherited);
-        }
-    }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use sterna_core::{Duration, KeyspaceId, Request, Time};
-use sterna_net::Greeter;
+use sterna_net::{Greeter, GreetingError};
 use sterna_placement::membership::{ClusterId, Hold, Member, Membership, Split, TICK, Verdict};
 use sterna_placement::{Revision, Topology};
 use tokio::sync::{Notify, watch};
@@ -109,10 +109,20 @@ impl Greeter for SharedMembership {
         &self,
         connection: u64,
         from: &Member,
-        greeting: Option<&[u8]>,
-    ) -> Result<(), String> {
-        let greeting = greeting.map(serde_json::from_slice).transpose();
-        let greeting = greeting.map_err(|error| error.to_string())?;
+        greeting: &[u8],
+    ) -> Result<(), GreetingError> {
+        let greeting = serde_json::from_slice(greeting)
+            .map_err(|error| GreetingError::Unreadable(error.to_string()))?;
+
+        // The membership never hears such a peer, so it neither joins its cluster nor offers it a revision.
+        let outdated = lock(&self.latest).outdated_version(connection, &greeting);
+        if let Some(cluster_version) = outdated {
+            return Err(GreetingError::Outdated {
+                node: from.node.clone(),
+                cluster_version,
+            });
+        }
+
         self.update(|it| it.on_greeting(connection, from.clone(), greeting));
         Ok(())
     }
@@ -138,10 +148,6 @@ impl Greeter for SharedMembership {
     fn waiting(&self) -> Option<String> {
         let hold = self.current().hold()?;
         matches!(hold, Hold::Unanswered(_) | Hold::AllEmpty).then(|| hold.to_string())
-    }
-
-    fn hears_unlisted(&self) -> bool {
-        !self.current().may_have_earlier_releases()
     }
 }
 
@@ -226,16 +232,6 @@ impl Handle {
             .iter()
             .copied()
             .collect()
-    }
-
-    /// Whether an earlier release has ever run in the cluster.
-    pub fn is_inherited(&self) -> bool {
-        self.shared
-            .membership
-            .current()
-            .stored()
-            .lineage
-            .is_inherited
     }
 
     /// The other cluster that this node has met in the last seconds, if any.
