@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sterna_core::node::{METADATA, Publication, Topic, TopicKind};
 use sterna_core::{
-    CLUSTER_VERSION, Consistency, FIRST_CLUSTER_VERSION, KeyspaceId, Operation, Outcome, Refusal,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Consistency, KeyspaceId, Operation, Outcome, Refusal,
     Unavailable, Write, WriteOp,
 };
 use sterna_placement::METADATA_KEY;
@@ -209,7 +209,7 @@ async fn a_keyspace_of_another_region_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 9)]
 async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
     let text = topology("upgrade", &[("us", 1), ("eu", 1), ("ap", 1)]);
-    let mut cluster = Cluster::start_at(&text, Some(FIRST_CLUSTER_VERSION)).await;
+    let mut cluster = Cluster::start_at(&text, Some(CLUSTER_VERSION_MIN)).await;
     let raise = async |cluster: &Cluster, epoch| {
         let cluster_version = CLUSTER_VERSION;
         let change = MetadataChange::Raise {
@@ -292,8 +292,7 @@ async fn received(subscriber: &Subscriber, count: usize) -> Vec<String> {
 async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const COUNT: usize = 10_000;
     let regions = [("us", 3), ("eu", 2), ("ap", 1)];
-    let mut cluster =
-        Cluster::start_at(&topology("pubsub", &regions), Some(FIRST_CLUSTER_VERSION)).await;
+    let mut cluster = Cluster::start(&topology("pubsub", &regions)).await;
     let names = ["us-1", "us-2", "us-3", "eu-1", "eu-2", "ap-1"];
     let topic = Topic {
         keyspace: KeyspaceId::of(KEYSPACE),
@@ -313,15 +312,7 @@ async fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
         subscriber.subscribe(TopicKind::Channel, topic.name.clone());
         subscriber
     };
-    // They are told when the cluster has the cluster version.
     let early = subscribe(&cluster, "us-1");
-    let change = MetadataChange::Raise {
-        epoch: 0,
-        cluster_version: CLUSTER_VERSION,
-    };
-    let node = cluster.handle("us-1");
-    let raised = node.change_metadata(change, "ada".to_owned(), false).await;
-    assert_eq!(raised.unwrap().cluster_version, CLUSTER_VERSION);
     known(&cluster, &names, 1).await;
     drop(early);
     let subscribers = names.map(|node| subscribe(&cluster, node));

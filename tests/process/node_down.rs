@@ -1,6 +1,6 @@
 //! Daily work while a node is down.
 
-use sterna_core::CLUSTER_VERSION;
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 
 use crate::harness::{ProcessCluster, assert_has, printed_by, topology, until, without};
 use crate::upgrade::begin_at_version;
@@ -115,15 +115,14 @@ async fn each_command_works_or_names_the_node_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_keyspace_that_cannot_begin_spreads_no_outage() {
-    // At the newest version the keyspace begins. At the earlier one it waits for the node.
-    for (cluster_version, code) in [(CLUSTER_VERSION, 0), (10, 1)] {
+async fn a_keyspace_that_begins_without_a_node_spreads_no_outage() {
+    for cluster_version in [CLUSTER_VERSION, CLUSTER_VERSION_MIN] {
         let mut cluster = without_us_3("spread", cluster_version).await;
         let follower = cluster.command("us-1", "backup backups --follow");
         cluster.spawn("follower", follower);
         cluster.wait_for_log("follower", "following").await;
 
-        let created = cluster.expect(code, "us-1", "keyspace create shop");
+        let created = cluster.succeed("us-1", "keyspace create shop");
         assert_has(&created, &["us-3"]);
         for node in SURVIVORS {
             until("the node has the keyspace", async || {
@@ -145,7 +144,7 @@ async fn a_keyspace_that_cannot_begin_spreads_no_outage() {
         .await;
         cluster.stop("follower").await;
 
-        if code != 0 {
+        if cluster_version < CLUSTER_VERSION {
             assert_has(&cluster.expect(2, "us-1", "upgrade finish"), &["us-3"]);
         }
         cluster.rejoin(&["us-3"]).await;

@@ -12,7 +12,6 @@ use sterna_client::Credentials;
 use sterna_net::{PeerName, Subject, make_ca, make_certificate};
 
 use crate::harness::{ProcessCluster, topology, topology_with, until, with_ports};
-use crate::upgrade::begin_at_version;
 
 const NODE: &str = "eu-1";
 const OTHER: &str = "us-1";
@@ -103,10 +102,6 @@ fn trusting(ca: &str) -> ClientConfig {
         .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
         .unwrap();
 
-    #[expect(
-        deprecated,
-        reason = "ring has no post-quantum key exchange; see SECURITY.md"
-    )]
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
@@ -186,7 +181,7 @@ async fn a_public_certificate_locks_nobody_out_and_its_end_is_watched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_without_a_server_name_gets_the_certificate_that_it_got_before_the_upgrade() {
+async fn a_proxy_without_a_server_name_gets_the_default_certificate() {
     const PUBLIC: &str = "db.example.com";
     let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap();
     let ca = make_ca(now, "public").unwrap();
@@ -199,39 +194,27 @@ async fn a_proxy_without_a_server_name_gets_the_certificate_that_it_got_before_t
     let mut proxy = trusting(&ca.certificate);
     proxy.enable_sni = false;
 
-    for (version, was_public, opposite) in [
-        (7, true, "--secure --default-certificate node"),
-        (8, false, "--secure --default-certificate public"),
+    let mut cluster = ProcessCluster::new(&topology("proxy", &[("us", 1)]));
+    cluster.succeed(
+        OTHER,
+        "cert client --certs certs --name ada --cluster proxy",
+    );
+    cluster.write("certs/http.key", &pem.key);
+    cluster.write("certs/http.pem", &pem.certificate);
+    let by_address = trusting(&cluster.read("certs/ca.pem"));
+    let address = cluster.endpoint(OTHER);
+
+    for (options, is_public) in [
+        ("--secure", false),
+        ("--secure --default-certificate public", true),
+        ("--secure --default-certificate node", false),
     ] {
-        let mut cluster = ProcessCluster::new(&topology("proxy", &[("us", 1)]));
-        begin_at_version(&cluster, OTHER, version);
-        cluster.succeed(
-            OTHER,
-            "cert client --certs certs --name ada --cluster proxy",
-        );
-        cluster.write("certs/http.key", &pem.key);
-        cluster.write("certs/http.pem", &pem.certificate);
-        let by_address = trusting(&cluster.read("certs/ca.pem"));
-        let address = cluster.endpoint(OTHER);
+        cluster.options = options;
+        cluster.start(OTHER);
+        cluster.retry(OTHER, "status").await;
 
-        // The first start is before `upgrade finish`, and the others are after it.
-        for (options, is_public) in [
-            ("--secure", was_public),
-            ("--secure", was_public),
-            (opposite, !was_public),
-        ] {
-            cluster.options = options;
-            cluster.start(OTHER);
-            cluster.retry(OTHER, "status").await;
-            assert_eq!(
-                connects(&proxy, PUBLIC, &address),
-                is_public,
-                "{version} {options}"
-            );
-            assert_eq!(connects(&by_address, "127.0.0.1", &address), !is_public);
-
-            cluster.retry(OTHER, "upgrade finish").await;
-            cluster.stop(OTHER).await;
-        }
+        assert_eq!(connects(&proxy, PUBLIC, &address), is_public, "{options}");
+        assert_eq!(connects(&by_address, "127.0.0.1", &address), !is_public);
+        cluster.stop(OTHER).await;
     }
 }

@@ -74,7 +74,7 @@ impl Cluster {
         Self::start_at(text, None).await
     }
 
-    /// Like [`Self::start`], as if an earlier release had founded the cluster with this cluster version.
+    /// Like [`Self::start`], as if the previous release had founded the cluster with this cluster version.
     pub(crate) async fn start_at(text: &str, cluster_version: Option<u16>) -> Self {
         let topology = Arc::new(Topology::parse("test.toml", text).unwrap());
         raise_file_limit();

@@ -1,18 +1,14 @@
 //! With which cluster version a cluster begins, and that only `upgrade finish` raises it later.
 
-use std::fs;
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 
-use sterna_core::CLUSTER_VERSION;
-use sterna_placement::Revision;
-use sterna_server::node::store_revision;
-
-use super::with_redis;
+use super::begin_at_version;
 use crate::harness::{HttpClient, ProcessCluster, printed_by, topology, until};
 
 impl ProcessCluster {
     /// The cluster version, as a node knows it.
     pub(crate) async fn cluster_version(&self, node: &str) -> u16 {
-        self.client(node).status().await.unwrap().level.unwrap_or(1)
+        self.client(node).status().await.unwrap().level.unwrap()
     }
 
     /// The HTTP status of an addition with the idempotency key `once`.
@@ -98,20 +94,16 @@ async fn a_write_while_a_region_is_absent_fixes_the_newest_version() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_with_empty_disks_takes_the_version_of_the_cluster() {
-    let old = topology("join", &[("eu", 1), ("us", 1)]);
-    let mut cluster = ProcessCluster::new(&with_redis(&old));
-    let data = cluster.path("data-us-1");
-    fs::create_dir(&data).unwrap();
-    store_revision(&data, &Revision::first("old", &old).unwrap()).unwrap();
-    // The empty region is the home region, its file needs cluster version 4, and it begins alone.
+    let text = topology("join", &[("eu", 1), ("us", 1)]);
+    let mut cluster = ProcessCluster::new(&text);
+    begin_at_version(&cluster, "us-1", CLUSTER_VERSION_MIN);
+
+    // The empty region is the home region, and begins alone.
     cluster.begin_alone(&["eu-1"]).await;
     cluster.start("us-1");
     cluster.ready_all(&["eu-1", "us-1"]).await;
     cluster.succeed("eu-1", "put k v --consistency all_regions");
     for node in ["eu-1", "us-1"] {
-        let status = cluster.client(node).status().await.unwrap();
-        assert_eq!((status.level, status.keyspaces.len()), (Some(1), 1));
+        assert_eq!(cluster.cluster_version(node).await, CLUSTER_VERSION_MIN);
     }
-    let refused = printed_by(&cluster.run("eu-1", "ls --prefix k"));
-    assert!(refused.contains("sterna upgrade finish"), "{refused}");
 }

@@ -1,4 +1,4 @@
-//! A cluster that an earlier release has stopped by `disk_full_bytes` is corrected before its upgrade is finished.
+//! A cluster that the previous release has stopped by `disk_full_bytes` is corrected before its upgrade is finished.
 
 use sterna_core::CLUSTER_VERSION;
 

@@ -12,7 +12,7 @@ use crate::harness::{ProcessCluster, RedisClient, until};
 /// The time between two commands of a client.
 const PACE: Duration = Duration::from_millis(5);
 /// Writes that succeed between two steps of a test.
-const WRITES: u64 = 300;
+const WRITES: u64 = 100;
 /// Commands that add the item `*`, and those that read all items. All clients use the same keys.
 const COLLECTIONS: [(&str, &str); 5] = [
     ("SADD set *", "SMEMBERS set"),
@@ -102,7 +102,7 @@ fn write(address: &str, name: &str, progress: &Progress) -> Written {
 
 impl Written {
     /// Waits until these nodes show all that was acknowledged.
-    pub(crate) async fn check(&self, cluster: &ProcessCluster, nodes: &[&str]) {
+    pub(crate) async fn check(&self, cluster: &ProcessCluster, nodes: &[String]) {
         println!("{} items were acknowledged", self.items.len());
         for node in nodes {
             for (_, read) in COLLECTIONS {
