@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sterna_client::internal::keyspace_path;
 use sterna_client::{Client, Error};
-use sterna_core::VersionVector;
+use sterna_core::{Feature, VersionVector};
 use sterna_transfer::feed::{RecordText, find_keyspace, nodes};
 use sterna_wire::RawJson;
 use sterna_wire::feed::{
@@ -111,6 +111,11 @@ fn parse_answer(body: &[u8]) -> serde_json::Result<Answer> {
 /// All comparisons for one deletion, each with the track of its last writes.
 pub(super) struct Comparisons(Vec<(Comparison, Option<Keyspace>)>);
 
+/// Whether the cluster logs the version vectors of deletions.
+pub(super) fn are_logged(status: &Status) -> bool {
+    status.level >= Some(Feature::FlushVectors.cluster_version())
+}
+
 /// Compares the deletions that a new backup is the first to see with the last backup before each.
 pub(super) async fn compare_new(
     client: &Client,
@@ -118,6 +123,10 @@ pub(super) async fn compare_new(
     new: &mut Manifest,
     backups: &[Manifest],
 ) {
+    if !are_logged(status) {
+        return;
+    }
+
     for (name, entry) in &mut new.keyspaces {
         let earlier = backups.iter();
         let earlier = Vec::from_iter(earlier.filter_map(|it| Some((it, it.keyspaces.get(name)?))));

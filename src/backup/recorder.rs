@@ -29,7 +29,7 @@ use super::description::Description;
 use super::encryption::{Recipients, position_without_keys};
 use super::erasures::Watermarks;
 use super::last_writes::{
-    Answer, CONCURRENT_QUESTIONS, Comparison, Question, Records, SavedState, SavedWrites,
+    self, Answer, CONCURRENT_QUESTIONS, Comparison, Question, Records, SavedState, SavedWrites,
 };
 use super::not_begun::has_not_begun;
 use super::segment::{FOLDER_SUFFIX, Header, PRECISION_MICROS, Track, compress};
@@ -627,9 +627,10 @@ impl Recorder {
                 &page.bulk_deletions,
                 arrival,
             );
-
-            let sightings = &mut track.entry.bulk_deletions;
-            self.begin_comparisons(sightings, &header.base, keyspace.partition_count);
+            if last_writes::are_logged(&status) {
+                let sightings = &mut track.entry.bulk_deletions;
+                self.begin_comparisons(sightings, &header.base, keyspace.partition_count);
+            }
 
             if self.settings.recipients.is_empty() {
                 track.entry.position.clone_from(&feed.position);

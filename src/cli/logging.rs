@@ -95,16 +95,26 @@ fn parse_filter(text: &OsStr) -> Result<Targets> {
     };
     let text = text.to_str().ok_or_else(|| refusal(&"it is not UTF-8"))?;
 
-    // The parser takes a mistyped level for a module, and a space for a part of a name. The log would then hide even errors.
-    for directive in text.split(',') {
-        let is_level = directive.parse::<LevelFilter>().is_ok();
-        if !is_level && (!directive.contains('=') || directive.contains(' ')) {
-            return Err(refusal(&format!(
-                "`{directive}` is neither LEVEL nor MODULE=LEVEL"
-            )));
-        }
+    if let Some(why) = text.split(',').find_map(fault_in) {
+        return Err(refusal(&why));
     }
     text.parse::<Targets>().map_err(|error| refusal(&error))
+}
+
+/// Finds the mistakes in a directive that the parser accepts, and that would hide lines of the log unnoticed.
+fn fault_in(directive: &str) -> Option<String> {
+    let (module, level) = directive.split_once('=').unwrap_or(("", directive));
+
+    // The parser takes a mistyped level for a module, nothing for the level `error`, and a space for a part of a name.
+    if level.is_empty() || level.parse::<LevelFilter>().is_err() || module.contains(' ') {
+        return Some(format!("`{directive}` is neither LEVEL nor MODULE=LEVEL"));
+    }
+
+    let is_of_program = module.starts_with("sterna::");
+    let exists = module.starts_with("sterna::cli") || module == NOTE_TARGET;
+    (is_of_program && !exists).then(|| {
+        format!("there is no module `{module}`: names begin with their package, as in sterna_server::node")
+    })
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, CleanFields> for LogFormat {
@@ -174,7 +184,15 @@ mod tests {
 
     #[test]
     fn a_faulty_filter_is_refused() {
-        for text in ["sterna=loud", "verbose", "warn, sterna=debug", "a=b=debug"] {
+        for text in [
+            "sterna=loud",
+            "verbose",
+            "warn, sterna=debug",
+            "a=b=debug",
+            "debug,",
+            "sterna=",
+            "sterna::node=info",
+        ] {
             let error = parse_filter(text.as_ref()).unwrap_err().to_string();
             assert!(
                 error.starts_with(&format!("STERNA_LOG={text}: ")),

@@ -54,9 +54,8 @@ pub(super) fn parse(
         let separator = separator.unwrap_or_else(|| first_separator(line));
         let fields = split(line, separator);
         let is_first = found.is_empty() && header.is_none();
-        let has_column = fields.iter().any(|it| Some(it.as_str()) == column);
         if is_first
-            && !has_column
+            && column.is_none()
             && let Some(head) = Matrix::of(&fields, separator, regions)
         {
             matrix = Some(head);
@@ -75,12 +74,17 @@ pub(super) fn parse(
         found.push(round_trip.map_err(|problem| format!("line {number} {problem}"))?);
     }
 
+    if let Some(name) = column.filter(|_| header.is_none()) {
+        return Err(format!(
+            "it has no header with the column {name:?}: leave out --rtt-column"
+        ));
+    }
+
     match matrix {
         Some(matrix) => matrix.finish(&found, regions),
         None => Ok(RoundTripFile {
             round_trips: found,
-            note: header
-                .and(column)
+            note: column
                 .map(|name| format!("the column {name:?} is read as round trips in milliseconds")),
         }),
     }
@@ -351,8 +355,13 @@ mod tests {
             assert!(file.note.unwrap().contains("in milliseconds"));
         }
 
-        // The third column does not stand in for one that is empty or missing.
-        for text in ["from,to,min,avg\nus-1,eu-1,68", "from,to,rtt\nus-1,eu-1,68"] {
+        // Nothing else stands in for a column that is empty or missing.
+        for text in [
+            "us-1,eu-1,68",
+            ",us-1,eu-1\nus-1,-,68",
+            "from,to,min,avg\nus-1,eu-1,68",
+            "from,to,rtt\nus-1,eu-1,68",
+        ] {
             assert!(super::parse(text, REGIONS, Some("avg")).is_err(), "{text}");
         }
     }

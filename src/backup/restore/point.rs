@@ -9,15 +9,22 @@ use sterna_core::Wall;
 use crate::catalog::{is_name, time_in_name};
 
 /// The usual forms besides ISO 8601. A time without an offset is in UTC.
-const FORMS: [&str; 11] = [
+const FORMS: [&str; 17] = [
     "%F %T%.f %z",
     "%F %T%.f %:z",
     "%F %R %z",
     "%F %R %:z",
+    "%F %T%.f UTC%:z",
     "%Y/%m/%d %T%.f",
+    "%Y/%m/%d %R",
+    "%Y/%m/%d",
     // HTTP and mail.
     "%a, %d %b %Y %T",
     "%a, %d %b %Y %T %z",
+    "%d %b %Y %T",
+    "%d %b %Y %T %z",
+    // JavaScript.
+    "%a %b %d %Y %T GMT%z",
     // `date -u` in several locales, and `git log`.
     "%a %b %e %T UTC %Y",
     "%a %e %b %T UTC %Y",
@@ -146,6 +153,8 @@ mod tests {
             ("2026-11-23 10:30 +0100", "2026-11-23T09:30:00.000Z"),
             ("2026-11-23T09:30", "2026-11-23T09:30:00.000Z"),
             ("2026-11-23T09", "2026-11-23T09:00:00.000Z"),
+            ("2026/11/23 09:30", "2026-11-23T09:30:00.000Z"),
+            ("2026/11/23", "2026-11-23T00:00:00.000Z"),
             ("2028-02-29", "2028-02-29T00:00:00.000Z"),
             // Clocks repeat the last second of the day instead of showing a leap second.
             ("2016-12-31T23:59:60.500", "2016-12-31T23:59:59.500Z"),
@@ -172,6 +181,10 @@ mod tests {
             ("Mon 23 Nov 09:30:15 UTC 2026", 0),
             ("Mon 23 Nov 2026 09:30:15 UTC", 0),
             ("Mon, 23 Nov 2026 10:30:15 +0100", 0),
+            ("23 Nov 2026 09:30:15 GMT", 0),
+            ("23 Nov 2026 10:30:15 +0100", 0),
+            ("Mon Nov 23 2026 10:30:15 GMT+0100", 0),
+            ("2026-11-23 10:30:15 UTC+01:00", 0),
             ("1795426215", 0),
             ("@1795426215.5", 500),
             ("1795426215042", 42),

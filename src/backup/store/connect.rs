@@ -1,14 +1,17 @@
 //! Makes clients of object storage from the variables of the environment.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, io};
 
 use axum::http::Uri;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
+use sterna_wire::text;
 
 /// How long a request is repeated.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -95,7 +98,12 @@ fn with_ca_bundle(options: ClientOptions) -> ClientOptions {
     let Some(path) = env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) else {
         return options;
     };
-    match fs::read(&path).and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?)) {
+
+    let mut pem = Vec::new();
+    let file = File::open(&path).and_then(text::stream);
+    let read = file.and_then(|mut file| file.read_to_end(&mut pem));
+
+    match read.and_then(|_| Ok(Certificate::from_pem_bundle(&pem)?)) {
         Ok(all) => all
             .into_iter()
             .fold(options, ClientOptions::with_root_certificate),

@@ -20,6 +20,7 @@ use sterna_command::{Exit, RunningCommand};
 use sterna_core::Wall;
 use sterna_test_fake::{LINES, assert_contains, capture, run_to_exit};
 use sterna_wire::Utc;
+use sterna_wire::feed::{BulkDeletion, DeletionScope};
 use tokio::net::TcpListener;
 
 use super::ago;
@@ -154,6 +155,29 @@ async fn old_names_in_a_backup_are_read_as_todays() {
         let options = manifest.options(reader, keyspace).unwrap().unwrap();
         assert_eq!(options["consistency"], "all_regions", "{keyspace}");
     }
+}
+
+#[tokio::test]
+async fn at_version_11_a_backup_does_not_ask_what_a_deletion_has_found() {
+    let setup = backed_up().await;
+    let now_ms = sterna_command::clock::wall().0 / 1000 + 60_000;
+    setup.fake.state().cluster_versions = Some((11, 11));
+    setup.fake.state().bulk_deletions.push(BulkDeletion {
+        scope: DeletionScope::Table {
+            table: "patients".to_owned(),
+        },
+        region: "eu".to_owned(),
+        partition: 0,
+        began_ms: now_ms,
+        ended_ms: now_ms,
+        keys: 1,
+    });
+    setup.run("backup @backups").await;
+
+    let manifest = fs::read(folders(&setup).pop().unwrap().join(MANIFEST)).unwrap();
+    let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
+    let sighting = &manifest.keyspaces["default"].bulk_deletions[0];
+    assert!(sighting.comparison.is_none());
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ impl DevArgs {
         if let Some(node) = topology.nodes().next() {
             writeln!(out, "console: http://{}/ui", node.http)?;
         }
-        if revision.epoch > 0 && revision.text != text {
+        if revision.epoch > 0 && !revision.has_same_topology(&file) {
             writeln!(
                 out,
                 "using the topology that the cluster has stored, which differs from {name}: see `sterna topology plan --help`"

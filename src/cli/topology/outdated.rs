@@ -13,6 +13,7 @@ const EPOCH_COMMENT: &str = "# The topology after change ";
 
 /// The text of a topology, with the epoch in a comment.
 pub(super) fn with_epoch(text: &str, epoch: u64) -> String {
+    // A stored text may begin with a byte order mark, which is invalid after the new first line.
     let lines = text.trim_start_matches('\u{feff}').split_inclusive('\n');
     let rest: String = lines
         .filter(|line| !line.starts_with(EPOCH_COMMENT))
