@@ -52,6 +52,7 @@ const FAULTS: [Fault; 6] = [
 /// The requests of all clients, and what they have seen.
 pub(crate) struct Workload {
     started: Instant,
+    slowdown: u32,
     /// The timeout of each request.
     timeout: Duration,
     is_stopping: AtomicBool,
@@ -66,7 +67,13 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn new(timeout: Duration) -> Arc<Self> {
+        Self::slowed(timeout, 1)
+    }
+
+    /// Its clients send only one in `slowdown` of the usual requests, and a step of the test waits for as few.
+    pub(crate) fn slowed(timeout: Duration, slowdown: u32) -> Arc<Self> {
         Arc::new(Self {
+            slowdown,
             started: Instant::now(),
             timeout,
             is_stopping: AtomicBool::new(false),
@@ -95,7 +102,7 @@ impl Workload {
     }
 
     pub(crate) async fn wait_for_requests(&self) {
-        let wanted = self.succeeded.load(Ordering::Relaxed) + REQUESTS;
+        let wanted = self.succeeded.load(Ordering::Relaxed) + REQUESTS / u64::from(self.slowdown);
         until("requests succeed", async || {
             self.succeeded.load(Ordering::Relaxed) >= wanted
         })
@@ -140,7 +147,7 @@ impl ChaosClient {
     }
 
     pub(crate) async fn run(mut self, mut rng: Rng) {
-        let mut pace = interval(PACE);
+        let mut pace = interval(PACE * self.workload.slowdown);
         while !self.workload.is_stopping.load(Ordering::Relaxed) {
             pace.tick().await;
             let key = Bytes::from(format!("key-{}", rng.u64(0..KEYS)));

@@ -6,8 +6,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::redis_load::RedisLoad;
+use super::with_redis;
 use crate::crash::chaos::{ChaosClient, Workload, finish};
-use crate::harness::{ProcessCluster, seeded_rng};
+use crate::harness::{ProcessCluster, seeded_rng, topology};
+
+/// Old programs are built without optimisation, and the usual load would saturate the machine.
+const SLOWDOWN: u32 = 10;
+
+/// A topology for a load: few partitions, and rare comparisons, so that replication itself must bring each write.
+pub(super) fn topology_for_load(cluster: &str, regions: &[(&str, usize)]) -> String {
+    let text = topology(cluster, regions).replace("partitions = 4", "partitions = 2");
+    with_redis(&text.replace("reconcile_every_ms = 500\n", ""))
+}
 
 pub(super) struct Load {
     workload: Arc<Workload>,
@@ -18,7 +28,7 @@ pub(super) struct Load {
 impl Load {
     /// Starts a client of each kind at each of these nodes.
     pub(super) fn start(cluster: &ProcessCluster, nodes: &[&str]) -> Self {
-        let workload = Workload::new(Duration::from_secs(2));
+        let workload = Workload::slowed(Duration::from_secs(2), SLOWDOWN);
         let (mut clients, mut rng) = (JoinSet::new(), seeded_rng());
         for node in nodes {
             let client = ChaosClient::new(cluster, node, &workload);

@@ -10,9 +10,9 @@ use std::time::Duration;
 use crate::harness::{ProcessCluster, RedisClient, until};
 
 /// The time between two commands of a client.
-const PACE: Duration = Duration::from_millis(5);
+const PACE: Duration = Duration::from_millis(100);
 /// Writes that succeed between two steps of a test.
-const WRITES: u64 = 100;
+const WRITES: u64 = 15;
 /// Commands that add the item `*`, and those that read all items. All clients use the same keys.
 const COLLECTIONS: [(&str, &str); 5] = [
     ("SADD set *", "SMEMBERS set"),

@@ -2,7 +2,7 @@
 
 use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 
-use super::load::Load;
+use super::load::{Load, topology_for_load};
 use super::{launch_old_at, launch_older, old_program, retry_older, stored_version, with_redis};
 use crate::harness::{ProcessCluster, assert_has, topology, until};
 
@@ -43,7 +43,7 @@ async fn assert_city(cluster: &ProcessCluster, node: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_killed_under_writes_is_upgraded_by_the_steps_of_the_manual() {
-    let text = with_redis(&topology("rising", &[("eu", 3), ("us", 3)]));
+    let text = topology_for_load("rising", &[("eu", 3), ("us", 3)]);
     let Some(mut cluster) = launch_older(&text).await else {
         return;
     };

@@ -2,9 +2,9 @@
 
 use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
 
-use super::load::Load;
-use super::{launch_old, old_program, start_old, stored_version, with_redis};
-use crate::harness::{MANY_NODES, ProcessCluster, assert_has, printed_by, topology, until};
+use super::load::{Load, topology_for_load};
+use super::{launch_old, old_program, start_old, stored_version};
+use crate::harness::{MANY_NODES, ProcessCluster, assert_has, printed_by, until};
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const PEERS: usize = 8;
@@ -22,7 +22,7 @@ async fn three_regions_are_upgraded_under_writes_and_a_node_is_rolled_back() {
         return;
     };
     let _turn = MANY_NODES.lock().await;
-    let text = with_redis(&topology("rolling", &REGIONS.map(|region| (region, 3))));
+    let text = topology_for_load("rolling", &REGIONS.map(|region| (region, 3)));
     let mut cluster = launch_old(&text, &program).await;
     let load = Load::start(&cluster, &["eu-2", "us-1", "ap-3"]);
 
