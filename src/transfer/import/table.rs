@@ -273,7 +273,8 @@ impl Table {
     /// Like [`Self::next`], but without regard to what follows the record.
     fn read(&mut self, layout: &Layout, notes: &mut Notes) -> io::Result<Option<(u64, Content)>> {
         loop {
-            let read = self.reader.read_byte_record(&mut self.record)?;
+            let read = self.reader.read_byte_record(&mut self.record);
+            let read = read.map_err(with_kind_of_cause)?;
             let begin = self.reader.get_mut().records.pop_front();
             let (line, fault) = begin.unwrap_or_default();
             let lost_from = self.reader.get_ref().lost_from;
@@ -454,4 +455,12 @@ fn is_quoted(cell: &[u8]) -> bool {
         .strip_prefix(b"\"")
         .and_then(|rest| rest.strip_suffix(b"\""));
     inner.is_some_and(|inner| inner.contains(&b',') || inner.windows(2).any(|two| two == b"\"\""))
+}
+
+/// Converts an error of the CSV reader. `From` would hide whether the text is invalid, or only could not be read.
+fn with_kind_of_cause(error: csv::Error) -> io::Error {
+    if let csv::ErrorKind::Io(cause) = error.kind() {
+        return io::Error::new(cause.kind(), error);
+    }
+    error.into()
 }

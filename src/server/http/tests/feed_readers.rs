@@ -83,14 +83,14 @@ async fn the_most_partitions_are_read_with_few_queries() {
 }
 
 #[test]
-fn the_message_counts_only_if_a_node_sends_no_reason() {
+fn only_the_reason_says_that_a_keyspace_was_replaced() {
     for (reason, message, expected) in [
         (Some("keyspace_replaced"), "other words", true),
         (Some("keyspace_grown"), "not from a dropped keyspace", false),
         (
             None,
             "perhaps from a dropped keyspace of the same name",
-            true,
+            false,
         ),
         (None, "perhaps from before the keyspace grew", false),
     ] {
