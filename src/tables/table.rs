@@ -95,11 +95,6 @@ impl Description {
         self.key.attributes().chain(indexes)
     }
 
-    /// Whether an index has several attributes in its partition key or sort key.
-    pub fn has_multi_attribute_keys(&self) -> bool {
-        self.indexes.iter().any(|it| it.key.is_multi_attribute())
-    }
-
     /// Whether large returned items are kept for retries only while there is room.
     pub(crate) fn has_bounded_replies(&self) -> bool {
         self.tags

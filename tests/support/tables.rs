@@ -23,8 +23,6 @@ pub struct Keyspace {
     pub other_regions: Vec<RegionId>,
     /// The next [unique number](Partitions::unique_number). It must begin at random.
     pub next_number: AtomicU64,
-    /// The cluster version that the node knows.
-    pub cluster_version: u16,
     /// The node's cache.
     pub cache: Arc<TableCache>,
 }
@@ -105,10 +103,6 @@ struct Outbox {
 impl Partitions for Outbox {
     fn count(&self) -> u16 {
         self.keyspace.count
-    }
-
-    fn cluster_version(&self) -> u16 {
-        self.keyspace.cluster_version
     }
 
     fn deciding_region(&self) -> Option<RegionId> {

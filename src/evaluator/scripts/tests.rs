@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Task, TaskOutcome,
+    CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task, TaskOutcome,
 };
 use sterna_core::{KeyspaceId, Memory, PartitionId, Time};
 use sterna_wire::resp::encode_all;
@@ -113,12 +113,30 @@ fn a_script_with_few_but_slow_instructions_is_stopped() {
 }
 
 #[test]
-fn the_scripts_of_a_pipeline_share_their_time() {
+fn slow_scripts_of_a_pipeline_take_a_round_each() {
     static NOW: AtomicU64 = AtomicU64::new(0);
     let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
     let quick: &[&str] = &["eval", "return redis.call('incr', 'a')", "0"];
     let evaluation = evaluate_pipelines(&mut evaluator, &[&[quick; 30]]);
-    assert!(replies(&evaluation)[0].contains("ran for too long"));
+    assert_eq!(replies(&evaluation), [":1\r\n"]);
+}
+
+#[test]
+fn the_scripts_of_a_transaction_share_their_time() {
+    static NOW: AtomicU64 = AtomicU64::new(0);
+    let mut evaluator = Evaluator::with_clock(|| Time(NOW.fetch_add(1_000_000, Ordering::Relaxed)));
+    let quick = ["eval", "return redis.call('incr', 'a')", "0"].map(Bytes::from);
+    let transaction = Statement {
+        database: 0,
+        watched: Some(Vec::new()),
+        commands: vec![quick.to_vec(); 30],
+    };
+
+    let round = round_of(vec![Task::commands(batch([transaction]))]);
+    let evaluation = on_empty_store(&mut evaluator, round);
+
+    let reply = replies(&evaluation).remove(0);
+    assert!(reply.contains("time limit of 5 seconds"), "{reply}");
     assert!(evaluation.writes.is_empty());
 }
 
@@ -387,7 +405,8 @@ fn many_known_scripts_leave_room_for_arguments() {
 
 #[test]
 fn a_reply_that_is_too_long_is_not_encoded() {
-    let value = "x".repeat(1 << 20);
+    // The round takes the next statement after a value of this size. The reply would have 20 GB.
+    let value = "x".repeat(100_000);
     let mut get = vec!["k"; 200_000];
     get[0] = "mget";
     let pipeline: [&[&str]; 2] = [&["set", "k", &value], &get];

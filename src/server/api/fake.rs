@@ -213,6 +213,8 @@ impl Fake {
     }
 
     /// A node that also has the keyspaces `tables` and `wide` for tables, with 1 and 4 partitions.
+    ///
+    /// Its cluster has no other region. That one would have to confirm that these partitions never had data, before they could begin.
     pub(crate) fn with_tables() -> Arc<Self> {
         let mut topology = topology(Limits::default());
         for (name, partitions) in [("tables", 1), ("wide", 4)] {
@@ -225,7 +227,7 @@ impl Fake {
                 ..topology.keyspaces[0].clone()
             });
         }
-        Self::of(topology)
+        Self::of(topology).alone()
     }
 
     /// A node in a cluster of its own, with only the keyspace `default`, as `change` leaves it.

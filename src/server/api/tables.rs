@@ -207,10 +207,6 @@ impl<N: NodeHandle> Partitions for Tables<'_, N> {
         self.api.partition_count(self.request.keyspace)
     }
 
-    fn cluster_version(&self) -> u16 {
-        self.api.node.revision().cluster_version
-    }
-
     fn placement(&self) -> Placement {
         let keyspace = self.request.keyspace;
         let staying = keyspace

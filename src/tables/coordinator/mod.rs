@@ -42,9 +42,6 @@ pub trait Partitions: Sync {
     /// Their number.
     fn count(&self) -> u16;
 
-    /// The cluster version that the node knows.
-    fn cluster_version(&self) -> u16;
-
     /// Where the keyspace is.
     fn placement(&self) -> Placement {
         Placement::default()

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_core::state::{InspectedElement, InspectedVersion, Inspection, KeyType};
 use sterna_core::{
-    Consistency, Data, Duration, Element, Feature, KeyspaceId, Operation, Outcome, RecordKey,
-    Request, Unavailable, VisibleValue, Wall,
+    Consistency, Data, Duration, Element, KeyspaceId, Operation, Outcome, RecordKey, Request,
+    Unavailable, VisibleValue, Wall,
 };
 use sterna_placement::{Keyspace, MergePolicy, Topology};
 use sterna_wire::change_record::Content;
 use sterna_wire::{Blob, Utc};
 
+use super::NodeHandle;
 use super::outcome::region_name;
-use super::{Api, Error, NodeHandle};
 
 /// Limit of the bytes shown of an element, for its name and values together.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
@@ -99,13 +99,6 @@ struct ElementPreview {
 struct Share {
     region: String,
     sum: i128,
-}
-
-impl<N: NodeHandle> Api<N> {
-    /// Refuses to inspect or search keys while the cluster version admits nodes that cannot do that.
-    pub(crate) fn check_inspection_version(&self) -> Result<(), Error> {
-        self.require(Feature::Inspection, "cannot show keys of all types")
-    }
 }
 
 impl KeyCopy {

@@ -153,6 +153,9 @@ async fn records_of_redis_clients_are_written_and_read() {
         json!({"key": "x", "id": "5-1", "origin": 8, "deleted": "entry"}),
         json!({"key": "x", "id": "0-0", "deleted": "entry"}),
         json!({"key": "z", "member": "a", "deleted": "member"}),
+        // `DEL` leaves the tombstone of a value, against earlier ones that other regions have yet to send.
+        json!({"key": "x", "deleted": "value"}),
+        json!({"key": "old", "deleted": "value"}),
     ];
     assert_eq!(sorted(page["items"].as_array().unwrap()), sorted(&expected));
 }

@@ -52,7 +52,7 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
-        let fake = Fake::with_tables().alone();
+        let fake = Fake::with_tables();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (mut options, mut server) = (Options::default(), JoinSet::new());

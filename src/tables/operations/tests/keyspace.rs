@@ -68,7 +68,6 @@ pub(super) enum Fault {
 }
 
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Keyspace {
     partitions: Vec<Mutex<Partition>>,
     drawn: AtomicU64,
@@ -266,10 +265,6 @@ fn includes(found: &Json, expected: &Json) -> bool {
 impl Partitions for Keyspace {
     fn count(&self) -> u16 {
         self.partitions.len().try_into().unwrap()
-    }
-
-    fn cluster_version(&self) -> u16 {
-        CLUSTER_VERSION
     }
 
     fn placement(&self) -> Placement {

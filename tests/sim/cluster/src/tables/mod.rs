@@ -292,7 +292,6 @@ impl Simulation {
         let machine = self.machines.get(&node).ok_or("no machine")?;
         let process = machine.process.as_ref().ok_or("no process")?;
         let keyspace = Keyspace {
-            cluster_version: machine.layout.cluster_version,
             cache: process.table_cache.clone(),
             count: partition_count(&machine.layout, TABLES),
             deciding_region: Some(DECIDING_REGION).filter(is_other),

@@ -110,7 +110,6 @@ impl Cluster {
     pub(super) fn keyspace(&mut self, region: RegionId) -> Keyspace {
         let node = (region, self.rng.u8(..NODES_PER_REGION));
         Keyspace {
-            cluster_version: sterna_core::CLUSTER_VERSION,
             count: self.count(),
             next_number: self.rng.u64(..).into(),
             deciding_region: Some(self.deciding_region).filter(|it| *it != region),
