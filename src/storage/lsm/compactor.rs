@@ -98,6 +98,12 @@ impl Compactor {
         self.cache.table_bytes().max(shape.all_bytes() / TABLES_MAX)
     }
 
+    /// Lets the tables go that only the engine's [history of versions](Tree::forget_old_versions) keeps.
+    pub(crate) fn forget_old_versions(&self) -> Result<(), Error> {
+        let forget = || self.tree.forget_old_versions();
+        watched(DiskCall::Background, forget).map_err(engine_error("delete old tables"))
+    }
+
     /// Does the compaction that `choose` returns, once nothing is due. Returns whether it has changed anything.
     pub(super) fn compact_early(
         &self,

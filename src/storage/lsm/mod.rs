@@ -8,7 +8,7 @@
 //! Nobody takes a snapshot of fjall, which would keep all later memtables and tables, too. A [`View`] owns what it reads. So flushes and
 //! compactions keep only the newest version of each row.
 //!
-//! This relies on the source of fjall 3.1.14 and lsm-tree 3.1.14. `docs/internals/storage-engine.md` says what to check before an upgrade.
+//! This relies on the source of fjall 3.1.14 and lsm-tree 3.1.14. `README.md` in this folder says what to check before an upgrade.
 
 mod backlog;
 mod compactor;

@@ -1,7 +1,7 @@
 //! The running store. [`Store`] is its only interface: it starts the workers, and passes the requests of the event loop to their queues.
 //!
 //! Each kind of background work has a file here, with a type that implements [`Worker`](crate::threads::Worker). The workers share a
-//! [`StoreState`](state::StoreState), and report to the node through its events. ARCHITECTURE.md says how to add one.
+//! [`StoreState`](state::StoreState), and report to the node through its events. `README.md` in this folder says how to add one.
 
 mod checkpoint;
 mod cold_tasks;

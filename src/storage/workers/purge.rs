@@ -20,7 +20,7 @@ use super::purge_order::PurgeStep;
 use super::scrub::POSITION_FILE;
 use super::writer::WriteRequest;
 use crate::database::journal;
-use crate::disk::{DiskCall, Error, STORE, engine_error, file, real_path, watched};
+use crate::disk::{DiskCall, Error, STORE, file, real_path, watched};
 use crate::lsm::{Compactor, TreePurge};
 use crate::mutex::lock;
 use crate::open::unused_directories;
@@ -287,9 +287,7 @@ impl Purge<'_> {
                 })?);
             }
 
-            let forget = || compactor.tree.forget_old_versions();
-            watched(DiskCall::Background, forget).map_err(engine_error("delete old tables"))?;
-
+            compactor.forget_old_versions()?;
             self.store.shared.pins.release(self.store.written_bytes());
             self.pause(POLL_PAUSE)?;
         }

@@ -92,8 +92,12 @@ impl Worker for ReclaimThread {
 impl ReclaimThread {
     /// Does a full compaction of each column family that is worth it.
     fn reclaim(&mut self, is_idle: bool) -> Result<(), Error> {
-        // These snapshots would keep old tables.
+        // Snapshots keep old tables, and so does a compaction by the engine's worker. In an idle tree, nothing else would delete these,
+        // and a full compaction would wait for their space in vain.
         self.store.shared.pins.release(self.store.written_bytes());
+        for compactor in &self.store.tables.compactors {
+            compactor.forget_old_versions()?;
+        }
 
         let has_old_journals =
             (is_idle || self.store.is_disk_low()) && self.store.tables.database.journal_count() > 1;
@@ -234,15 +238,17 @@ mod tests {
     use std::path::Path;
 
     use bytes::Bytes;
+    use fjall::AbstractTree as _;
     use sterna_core::node::StoreOp;
     use sterna_core::{ColumnFamily, PartitionId};
 
     use super::*;
-    use crate::lsm::TableShape;
+    use crate::lsm::{Replacement, TableShape};
     use crate::open::WhenDamaged;
-    use crate::size_tests::Running;
+    use crate::size_tests::{Running, TABLE_BYTES};
     use crate::tests::{options, partition, start, wait_until};
     use crate::workers::store::Store;
+    use crate::workers::unlisted_table_bytes;
 
     const PARTITION: PartitionId = partition(0);
 
@@ -330,6 +336,23 @@ mod tests {
 
         running.fill(0..1_000, 500);
         assert_eq!(when_idle(), Some(Occasion::Idle));
+        running.store.close();
+    }
+
+    #[test]
+    fn an_idle_node_deletes_the_tables_that_the_engine_has_compacted() {
+        let directory = tempfile::tempdir().unwrap();
+        let running = Running::start(directory.path(), u64::MAX);
+        let records = running.tables.compactor(ColumnFamily::Records);
+
+        let row = ([5].into(), b"value".into());
+        Replacement(records).add_rows([row].into_iter()).unwrap();
+
+        // The engine's worker compacts like this, for readers that might need old versions.
+        let engine_tree = &records.tree.keyspace.tree;
+        engine_tree.major_compact(TABLE_BYTES, 0).unwrap();
+
+        wait_until(|| unlisted_table_bytes(records) == 0);
         running.store.close();
     }
 
