@@ -7,6 +7,7 @@ use super::*;
 use crate::model::codec;
 
 const MESSAGES: &str = include_str!("../../../../tests/fixtures/level-11-messages.txt");
+const RARE_MESSAGES: &str = include_str!("../../../../tests/fixtures/rare-messages.txt");
 /// The version of the encoding of messages.
 const VERSION: u8 = 1;
 
@@ -14,7 +15,7 @@ const VERSION: u8 = 1;
 fn recorded_messages_are_understood() {
     assert!(MESSAGES.lines().count() > 100);
 
-    for line in MESSAGES.lines() {
+    for line in MESSAGES.lines().chain(RARE_MESSAGES.lines()) {
         let encoded = HEXLOWER.decode(line.as_bytes()).unwrap();
         let decoded: Message = codec::decode(VERSION, &encoded).expect(line);
         assert_eq!(codec::encode(VERSION, &decoded), encoded, "{decoded:?}");
