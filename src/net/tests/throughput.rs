@@ -75,7 +75,9 @@ async fn overflow_of_a_shallow_buffer_is_not_taken_for_random_loss() {
     // The buffer holds nine packets. Nine connections cannot tell it from jitter, but their loss must not escalate.
     for (pairs, cost_max) in [(1, 1.10), (9, 1.25)] {
         let mut load = narrow(pairs, Duration::from_millis(20)).await;
-        let measured = load.run(20).await;
+
+        // The cost of 20 seconds varies by 0.02 with the phase in which they begin, so even a larger handshake would decide the result.
+        let measured = load.run(60).await;
         assert!(measured.mbit > 4.0);
         assert!(measured.cost < cost_max);
     }
