@@ -4,9 +4,12 @@
     reason = "every offset was found in the same text, and a panic here is a failed test"
 )]
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 /// A source file.
+#[derive(Clone)]
 pub(crate) struct Source {
     /// Its path from the root of the repository.
     pub(crate) path: String,
@@ -60,12 +63,21 @@ fn from_root(path: PathBuf) -> String {
 
 /// All Rust files below a directory.
 pub(crate) fn sources(directory: &str) -> Vec<Source> {
-    let read = |path: String| {
-        let text = read(&path);
+    // To strip a file takes longer than any check of it, so all tests share the results.
+    static STRIPPED: Mutex<BTreeMap<String, Source>> = Mutex::new(BTreeMap::new());
+    let mut stripped = STRIPPED.lock().expect("no test has failed to read a file");
+
+    let strip = |path: &String| {
+        let text = read(path);
         let code = code_of(&text);
+        let path = path.clone();
         Source { path, text, code }
     };
-    files(directory, "rs").into_iter().map(read).collect()
+
+    let paths = files(directory, "rs").into_iter();
+    paths
+        .map(|path| stripped.entry(path).or_insert_with_key(strip).clone())
+        .collect()
 }
 
 impl Source {
