@@ -42,7 +42,14 @@ impl Watermarks {
         }
 
         let last_reached = known.iter().rposition(|it| applied.includes(&it.changes));
-        known.drain(..last_reached.unwrap_or(0));
+        let mut needless = Vec::from_iter(known.drain(..last_reached.unwrap_or(0)));
+
+        // A watermark says nothing about visits before its incarnation, so the last one of the previous incarnation is still needed.
+        let since = known.front().map(|it| it.since);
+        needless.retain(|it| Some(it.since) != since);
+        if let Some(previous) = needless.pop() {
+            known.push_front(previous);
+        }
 
         // The first are reached soonest, and the last serve the most sessions.
         if known.len() > KEPT_MAX {
@@ -118,6 +125,26 @@ mod tests {
                 Some(&watermark(US, number))
             );
         }
+    }
+
+    #[test]
+    fn the_last_watermark_of_the_previous_incarnation_is_kept() {
+        let renumbered = |number| Watermark {
+            since: Timestamp::at(Wall(25)),
+            ..watermark(US, number)
+        };
+
+        let mut known = Watermarks::default();
+        for next in [
+            watermark(US, 1),
+            watermark(US, 2),
+            renumbered(3),
+            renumbered(4),
+        ] {
+            known.add(next, &changes(4));
+        }
+
+        assert!(known.of(US).eq(&[watermark(US, 2), renumbered(4)]));
     }
 
     #[test]
