@@ -16,9 +16,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sterna_client::Credentials;
 use sterna_client::internal::redis::{Connection, error_of};
-use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Result};
 use sterna_core::evaluation::Reply;
+use sterna_wire::text;
 
 use crate::temporary;
 
@@ -52,8 +52,10 @@ impl SourceTlsArgs {
         let unreadable = |flag: &str, path: &Path, why: &dyn std::fmt::Display| {
             CommandError::usage(format!("{flag} {}: {why}", path.display()))
         };
-        let chain =
-            CertificateDer::pem_slice_iter(read_text(path)?.as_bytes()).collect::<Result<_, _>>();
+        let read = |path: &Path| File::open(path).and_then(text::read);
+
+        let pem = read(path).map_err(|why| unreadable("--source-cert", path, &why))?;
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
         let chain: Vec<_> = chain.map_err(|why| unreadable("--source-cert", path, &why))?;
         if chain.is_empty() {
             return Err(unreadable(
@@ -64,7 +66,8 @@ impl SourceTlsArgs {
         }
         let beside = path.with_extension("key");
         let path = self.source_key.as_ref().unwrap_or(&beside);
-        let key = PrivateKeyDer::from_pem_slice(read_text(path)?.as_bytes());
+        let pem = read(path).map_err(|why| unreadable("--source-key", path, &why))?;
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
         let key = key.map_err(|why| unreadable("--source-key", path, &why))?;
         let key = config.crypto_provider().key_provider.load_private_key(key);
         let key = key.map_err(|why| unreadable("--source-key", path, &why))?;
