@@ -1,5 +1,8 @@
 //! Fetches a snapshot: the whole state of another replica, in chunks. A replica needs one if it lacks entries that the leader's log no
 //! longer has. The disk and `copy_bytes_per_second` set the pace, so that chunks do not pile up in memory.
+//!
+//! A copy begins again if either end restarts. The receiver stores no cursor, and the engine keeps no snapshot across a restart. Chunks of
+//! two snapshots cannot be joined, because a log entry cannot be applied to a part of a partition.
 
 use sterna_consensus::{LogIndex, LogStart};
 

@@ -1,4 +1,7 @@
 //! Decides whether a partition has all that a session has seen.
+//!
+//! If the watermarks of a region cannot be trusted, the leader asks that region. It then commits an empty entry with the session's
+//! timestamp, and answers with its version vector.
 
 use crate::model::watermarks::Watermarks;
 use crate::node::services::StepContext;
