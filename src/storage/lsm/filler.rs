@@ -16,6 +16,8 @@ use super::tree::{MARKER_NAME, NO_READERS, Tree, shape_of};
 
 /// The random end of each name. It is too long to meet a real name, and cannot be compressed.
 const RANDOM_BYTES: usize = 120;
+/// What a row of filler takes in a table. If the filler were larger than planned, a purge could lack the room to compact it.
+const ROW_BYTES: u64 = RANDOM_BYTES as u64 + 19;
 /// The filler within a table takes two blocks.
 pub(super) const BYTES_WITHIN: u64 = 8 << 10;
 
@@ -48,7 +50,7 @@ impl Tree {
         // The names after one prefix may overlap those after the next, so each run of disjoint ones gets tables of its own.
         for sites in sites.chunk_by(|one, next| one.0 < next.0 && !next.0.starts_with(&one.0)) {
             let rows = sites.iter().flat_map(|(prefix, bytes)| {
-                let count = bytes.div_ceil(RANDOM_BYTES as u64);
+                let count = bytes.div_ceil(ROW_BYTES);
                 (0..count).map(move |number| Ok(tombstone(prefix, number)))
             });
             added.extend(self.add_to_top(rows)?);
