@@ -27,11 +27,14 @@ pub(crate) fn first_version() -> u16 {
 /// Its version becomes [`CLUSTER_VERSION_MIN`] and never more, because only `sterna upgrade finish` may lock the previous release out.
 /// The epoch and the history stay: epochs that each node invented would diverge.
 pub(crate) fn lift(mut revision: Revision) -> Result<Revision, TopologyError> {
-    for text in std::iter::once(&mut revision.text).chain(&mut revision.unfinished) {
-        *text = lift_text(text).into_owned();
-    }
+    // The parser refuses old names, so a revision that it accepts has none. To search each text for them would take as long again.
+    let topology = revision.topology().or_else(|_refusal| {
+        for text in std::iter::once(&mut revision.text).chain(&mut revision.unfinished) {
+            *text = lift_text(text).into_owned();
+        }
+        revision.topology()
+    })?;
 
-    let topology = revision.topology()?;
     if revision.cluster_version == VERSION_OF_WHOLE_SETS {
         revision.kept_defaults.keep_whole_sets(&topology);
     }
