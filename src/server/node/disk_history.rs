@@ -1,20 +1,17 @@
 //! Stores the [`DiskHistory`], and gives an old copy of a disk a new id. `src/core/node/duties/old_copies.rs` has the rules.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
-use sterna_core::codec;
 use sterna_core::node::DiskHistory;
-use sterna_storage::{Error, StoreFiles, file};
+use sterna_storage::{Error, StoreFiles};
 use tokio_util::sync::CancellationToken;
 
 use super::disk::next_check;
+use super::encoded_file;
 use super::handle::Handle;
 use super::tasks::Tasks;
 
-/// The file in the data directory: a checksum, then the version and the encoded history.
 const HISTORY_FILE: &str = "disks";
-const VERSION: u8 = 1;
 
 /// Stores that a run begins on a store that has just been opened, and returns the history with it; blocks.
 pub(super) fn begin_run(data: &Path, files: &mut StoreFiles) -> Result<DiskHistory, Error> {
@@ -27,7 +24,7 @@ pub(super) fn begin_run(data: &Path, files: &mut StoreFiles) -> Result<DiskHisto
     }
 
     history.begin_run(files.disk(), fastrand::u64(..), files.log_end_at_open());
-    write(data, &history).map_err(|cause| Error::File {
+    encoded_file::write(data, HISTORY_FILE, &history).map_err(|cause| Error::File {
         action: "write",
         path: data.join(HISTORY_FILE),
         cause,
@@ -49,7 +46,8 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
             continue;
         }
         let data = data.clone();
-        match Tasks::blocking(move || write(&data, &history).map(|()| history)).await {
+        let write = move || encoded_file::write(&data, HISTORY_FILE, &history).map(|()| history);
+        match Tasks::blocking(write).await {
             Some(Ok(written)) => stored = written,
             Some(Err(error)) => tracing::warn!(%error, "cannot write the file `{HISTORY_FILE}`"),
             None => return,
@@ -63,23 +61,10 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
 
 /// An unreadable file does not stop the node. It then believes all that its neighbours remember up to the end of its log.
 fn load(data: &Path) -> DiskHistory {
-    read(data).unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(%error, "cannot read the file `{HISTORY_FILE}`: this node learns again how far the disks of the others are");
-        }
+    encoded_file::read(data, HISTORY_FILE).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the file `{HISTORY_FILE}`: this node learns again how far the disks of the others are");
         DiskHistory::default()
     })
-}
-
-fn read(data: &Path) -> io::Result<DiskHistory> {
-    let content = std::fs::read(data.join(HISTORY_FILE))?;
-    let encoded = file::verified(&content).ok_or_else(|| io::Error::other("it is damaged"))?;
-    codec::decode_stored(VERSION, encoded).map_err(io::Error::other)
-}
-
-fn write(data: &Path, history: &DiskHistory) -> io::Result<()> {
-    let encoded = codec::encode(VERSION, history);
-    file::replace(data, HISTORY_FILE, &file::with_checksum(&encoded))
 }
 
 impl Handle {

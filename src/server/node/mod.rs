@@ -7,6 +7,7 @@ mod client_writes;
 mod clock;
 mod disk;
 mod disk_history;
+mod encoded_file;
 mod event_loop;
 mod exit;
 mod filling;

@@ -1,21 +1,17 @@
 //! Stores what a node knows as a witness, and warns of keyspaces that wait for lost data. `src/core/node/context/witness.rs` has the rules.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use sterna_core::codec;
 use sterna_core::node::WitnessRecord;
-use sterna_storage::file;
 use tokio_util::sync::CancellationToken;
 
 use super::disk::next_check;
+use super::encoded_file;
 use super::handle::Handle;
 use super::tasks::Tasks;
 
-/// The file in the data directory: a checksum, then the version and the encoded record.
 const WITNESS_FILE: &str = "witness";
-const VERSION: u8 = 1;
 
 /// What operators and clients are told about a keyspace that waits for its lost data.
 pub(crate) fn lost_data_advice(keyspace: &str, region: &str) -> String {
@@ -28,10 +24,8 @@ pub(crate) fn lost_data_advice(keyspace: &str, region: &str) -> String {
 
 /// Reads the stored record; blocks. An unreadable one does not stop the node, because the leaders repeat what they have.
 pub(super) fn load(data: &Path) -> WitnessRecord {
-    read(data).unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(%error, "cannot read the file `{WITNESS_FILE}`: this node learns again which keyspaces have data");
-        }
+    encoded_file::read(data, WITNESS_FILE).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the file `{WITNESS_FILE}`: this node learns again which keyspaces have data");
         WitnessRecord::default()
     })
 }
@@ -51,7 +45,8 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
             continue;
         }
         let data = data.clone();
-        match Tasks::blocking(move || write(&data, &record).map(|()| record)).await {
+        let write = move || encoded_file::write(&data, WITNESS_FILE, &record).map(|()| record);
+        match Tasks::blocking(write).await {
             Some(Ok(written)) => stored = written,
             Some(Err(error)) => tracing::warn!(%error, "cannot write the file `{WITNESS_FILE}`"),
             None => return,
@@ -75,15 +70,4 @@ fn warning(handle: &Handle) -> Option<String> {
     }
     let others = Vec::from_iter(names).join("`, `");
     Some(format!("{advice}. The same holds for `{others}`"))
-}
-
-fn read(data: &Path) -> io::Result<WitnessRecord> {
-    let content = std::fs::read(data.join(WITNESS_FILE))?;
-    let encoded = file::verified(&content).ok_or_else(|| io::Error::other("it is damaged"))?;
-    codec::decode_stored(VERSION, encoded).map_err(io::Error::other)
-}
-
-fn write(data: &Path, record: &WitnessRecord) -> io::Result<()> {
-    let encoded = codec::encode(VERSION, record);
-    file::replace(data, WITNESS_FILE, &file::with_checksum(&encoded))
 }
