@@ -147,17 +147,15 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Even
             return Err(refuse(format!("give it one of {}", ACTIONS.join(", "))));
         }
 
+        if let Some(key) = keys.keys().next() {
+            let known = ACTIONS.join(", ");
+            return Err(refuse(format!("`{key}` is none of the actions {known}")));
+        }
+
         for action in actions {
             let action = toml::Value::Table([action].into_iter().collect()).try_into();
             let action = action.map_err(|error| refuse(error.to_string()))?;
             events.push(Event { at_s, action });
-        }
-
-        // Earlier releases accept any further key.
-        for key in keys.keys() {
-            tracing::warn!(
-                "the event at second {at_s} has `{key}`, which is no action and does nothing"
-            );
         }
     }
     Ok(events)
@@ -173,8 +171,14 @@ mod tests {
 
     #[test]
     fn all_actions_of_an_event_happen() {
-        let found = actions("start = 'b-1', kill = 'b-1', cut = ['a'], rate = 5, note = 'x'");
+        let found = actions("start = 'b-1', kill = 'b-1', cut = ['a'], rate = 5");
         assert_eq!(found.unwrap(), ["cut a", "kill b-1", "start b-1", "rate 5"]);
+    }
+
+    #[test]
+    fn a_misspelt_action_is_refused_beside_a_right_one() {
+        let error = actions("rate = 5, kil = 'b-1'").unwrap_err().to_string();
+        assert!(error.contains("`kil` is none of the actions"), "{error}");
     }
 
     #[test]

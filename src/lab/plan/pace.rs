@@ -5,7 +5,7 @@ use std::time::Duration;
 /// No p99 is given from fewer samples. Of 300, three are slower than their p99, and with a probability of 95 % at least one comes
 /// from the slowest hundredth of all requests.
 pub(super) const P99_SAMPLES_MIN: usize = 300;
-/// Too short for a p99, but scripts for earlier releases count on a plan of this length.
+/// Enough for medians. A p99 takes several minutes, so users ask for it with `--samples`.
 pub(super) const DEFAULT_SECONDS: u64 = 90;
 /// One for each node of a region.
 pub(super) const SAMPLES_MIN: u32 = 3;
