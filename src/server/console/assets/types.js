@@ -76,7 +76,7 @@
  * @property {Figure} catch_up_ms
  *
  * @typedef {Progress & {name: string, priority: string}} KeyspaceFlow
- * @typedef {Progress & {bytes_per_second: Figure, cap_mbit: Figure, keyspaces?: KeyspaceFlow[]}} Flow
+ * @typedef {Progress & {bytes_per_second: Figure, cap_mbit: Figure, keyspaces: KeyspaceFlow[]}} Flow
  * @typedef {object} Link
  * @property {string} a
  * @property {string} b
