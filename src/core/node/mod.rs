@@ -162,11 +162,6 @@ impl Node {
         }
     }
 
-    /// The node runs only so that an operator can export its data. Its replicas may never have a majority again.
-    pub fn only_export(&mut self) {
-        self.context.only_exports = true;
-    }
-
     /// Processes an event.
     pub fn step(&mut self, clocks: ClockReading, input: Input) {
         self.excuse_own_pause(clocks.time);

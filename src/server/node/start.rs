@@ -263,9 +263,6 @@ impl RunningNode {
             Some(Err(error)) => return Err(store_error(data, error, &options.topology)),
             None => return Err(StartError::Interrupted),
         };
-        if options.mode == StartMode::ExportOnly {
-            node.only_export();
-        }
         let awaited = &options.roster.nodes;
         if !awaited.is_empty() && is_filling(data.clone(), node.is_empty()).await? {
             node.expect_data_elsewhere(now.time);

@@ -137,7 +137,6 @@ pub(crate) struct Neighbour {
 
 /// The state of a node that its replicas may read.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Context {
     pub(super) config: NodeConfig,
     pub(super) clock: RegionClock,
@@ -159,8 +158,6 @@ pub(super) struct Context {
     /// Whether a neighbour has a clearly faster store.
     pub(super) is_outpaced: bool,
     pub(super) is_stopping: bool,
-    /// See [`Node::only_export`](crate::node::Node::only_export).
-    pub(super) only_exports: bool,
     /// A cluster version that all nodes of the region are known to have stored.
     pub(super) region_version: u16,
     /// Ticks since the start.
@@ -186,7 +183,6 @@ impl Context {
             disk_delays: BTreeMap::new(),
             is_outpaced: false,
             is_stopping: false,
-            only_exports: false,
             region_version: 0,
             ticks: 0,
             witnessing: Witnessing::default(),

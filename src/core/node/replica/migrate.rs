@@ -6,14 +6,13 @@
 //!
 //! - As the leader, it has no [`Replicator`](crate::replicate::Replicator). So it proposes no change, evaluates nothing, and exchanges
 //!   nothing with other regions. Requests wait as they do for an election.
-//! - It answers no read from its own state.
+//! - It still answers `eventual` reads, even without a majority. A `Raise` changes no record, so they find the same ones before it.
 //! - It still votes, changes its members, and sends or fetches snapshots, because the majority for the `Raise` may depend on that.
 
 use std::collections::BTreeMap;
 
 use sterna_consensus::{Body, Entry, Payload};
 
-use crate::node::context::Context;
 use crate::node::services::StepContext;
 use crate::node::store::Applied;
 use crate::{CLUSTER_VERSION_MIN, PartitionId};
@@ -32,18 +31,10 @@ impl Applied {
 }
 
 impl Replica {
-    /// Whether `eventual` reads must wait until the state has risen.
-    ///
-    /// A node that only exports may have the last replica of its group, and then can never commit a `Raise`. That command changes no
-    /// record, so its readers find the same ones without it.
-    pub(super) fn awaits_rise(&self, context: &Context) -> bool {
-        self.applied.must_rise() && !context.only_exports
-    }
-
     /// Whether this replica takes a Raft message although the disk is full. If so, its new entries count towards [`FULL_DISK_BYTES_MAX`].
     ///
-    /// A node with a full disk still answers `eventual` reads, and an operator may need these to save the data. So it must be able to rise.
-    /// Once it has, it leaves the consensus, even if another member has yet to rise: a leader would write changes into the last free space.
+    /// A partition must be able to rise on full disks, because an operator may need it to delete data or to lower the limit. Once it
+    /// has, this replica leaves the consensus: a leader would write changes into the last free space.
     pub(crate) fn admit_on_full_disk(&self, message: &Body, step: &mut StepContext<'_>) -> bool {
         let needs_copy = self.is_uninitialized
             || self.snapshot_fetch.is_some()

@@ -20,8 +20,7 @@ enum Phase {
     Empty,
     /// It gets the state from another member, or its region gets the data from other regions.
     Copying,
-    /// It has a whole state, but may show older data than clients have seen, or a part of what belongs together. Or that state has yet to
-    /// [rise](super::migrate).
+    /// It has a whole state, but may show older data than clients have seen, or a part of what belongs together.
     Replaying,
     Serving,
 }
@@ -34,10 +33,8 @@ impl Replica {
         let is_region_filling = self.readiness.is_new()
             || context.has_lost_data(self.partition, &self.applied.state)
             || self.leader_serves(context) == Some(false);
-        let is_behind = self.is_replaying(context)
-            || self.is_returning()
-            || self.may_lack_copy(context)
-            || self.awaits_rise(context);
+        let is_behind =
+            self.is_replaying(context) || self.is_returning() || self.may_lack_copy(context);
 
         let leading_term = self.leading_raft().map(Raft::term);
 

@@ -78,7 +78,6 @@ fn a_leader_proposes_only_the_rise_and_requests_wait_for_it() {
     cluster.advance(2 * SECOND);
 
     let reads = [A, B].map(|id| cluster.request(id, get("k")));
-    let local_reads = [A, B].map(|id| read_locally(&mut cluster, id));
     let writes = [A, B].map(|id| cluster.put(id, "other", "new"));
     cluster.advance(2 * SECOND);
     assert_eq!(cluster.outcomes, BTreeMap::new());
@@ -91,7 +90,7 @@ fn a_leader_proposes_only_the_rise_and_requests_wait_for_it() {
         cluster.apply(id);
     }
     cluster.advance(SECOND);
-    for read in reads.into_iter().chain(local_reads) {
+    for read in reads {
         assert_eq!(found(&cluster, read), Some("old".into()));
     }
     for write in writes {
@@ -120,31 +119,19 @@ fn a_leader_evaluates_nothing_before_it_has_risen() {
 }
 
 #[test]
-fn a_replica_without_a_leader_answers_no_read_from_an_old_state() {
+fn a_replica_without_a_majority_answers_eventual_reads_before_it_rises() {
     let mut cluster = stopped(&[A, B, C]);
     start_old(&mut cluster, US, &[C]);
     cluster.advance(2 * SECOND);
 
     let read = read_locally(&mut cluster, C);
-    cluster.advance(2 * SECOND);
-    assert_eq!(cluster.outcome(read), None);
+    assert_eq!(found(&cluster, read), Some("old".into()));
+    assert!(cluster.version_of(C) < CLUSTER_VERSION_MIN);
 
     // One node stays down.
     start_old(&mut cluster, US, &[B]);
     cluster.advance(3 * SECOND);
-    assert_eq!(found(&cluster, read), Some("old".into()));
     assert_eq!(cluster.version_of(C), CLUSTER_VERSION_MIN);
-}
-
-#[test]
-fn a_node_that_only_exports_reads_without_a_majority() {
-    let mut cluster = stopped(&[A, B, C]);
-    start_old(&mut cluster, US, &[C]);
-    cluster.machine(C).node.only_export();
-    cluster.advance(2 * SECOND);
-
-    let read = read_locally(&mut cluster, C);
-    assert_eq!(found(&cluster, read), Some("old".into()));
 }
 
 #[test]
