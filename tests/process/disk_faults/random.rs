@@ -50,12 +50,13 @@ async fn no_flipped_bit_and_no_hanging_call_stops_a_region() {
         // The others keep an archive for a node that is away.
         region.cluster.kill(&[NODES[2]]);
         region.compact_a_log(NODES[0], &mut rng).await;
-        let archive = region.data(NODES[0]).join("store/archive");
+        let data = region.data(NODES[0]);
+        let has_archive = || files_by_kind(&data).keys().any(|it| it.contains("archive"));
         region
-            .supervise("there is an archive", async |_| archive.exists())
+            .supervise("there is an archive", async |_| has_archive())
             .await;
 
-        let kinds = Vec::from_iter(files_by_kind(&region.data(NODES[0])).into_keys());
+        let kinds = Vec::from_iter(files_by_kind(&data).into_keys());
         for kind in [RAFT_LOG, "store/keyspaces/N/tables/N", "topology.json"] {
             assert!(kinds.iter().any(|it| it == kind), "{kind}: {kinds:?}");
         }
