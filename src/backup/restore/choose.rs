@@ -19,6 +19,15 @@ use crate::selection::Selection;
 use crate::store::Store;
 use crate::timeline::{self, Query};
 
+const YEAR_MICROS: u64 = 366 * 24 * 3_600 * 1_000_000;
+
+fn in_the_future(now: Wall) -> CommandError {
+    CommandError::Negative(format!(
+        "nothing was changed: --at is in the future: it is {} now. Write the time in UTC, or with an offset such as +01:00",
+        Utc(now)
+    ))
+}
+
 impl RestoreArgs {
     /// A rebuild must not take a backup that was made after a loss, unless the operator has chosen it.
     pub(super) fn check_losses(&self, catalog: &Catalog) -> Result<()> {
@@ -149,6 +158,14 @@ impl RestoreArgs {
             )));
         }
 
+        // A local time, or one with the day and the month swapped, would choose the newest backup, which has the mistake to undo.
+        // A date that is further ahead than these can be is a way to ask for the newest.
+        let now = clock::wall();
+        let soon = Wall(now.0 + PRECISION_MICROS)..Wall(now.0 + YEAR_MICROS);
+        if self.time().is_some_and(|time| soon.contains(&time)) {
+            return Err(in_the_future(now));
+        }
+
         let mut all = backups.iter().zip(ends(backups));
         let found = all.rposition(|(backup, end)| match &self.at {
             Some(RestorePoint::Backup(name)) => *name == backup.name,
@@ -189,9 +206,11 @@ impl RestoreArgs {
         backups.truncate(found.max(base).map_or(0, |index| index + 1));
         backups.extend(moments.into_iter().map(|moment| moment.backup));
         backups.last().cloned().ok_or_else(|| {
-            CommandError::Negative(format!(
-                "no backup had ended by then, or has that name: see `sterna backup list {dir}`"
-            ))
+            let lack = match self.time() {
+                Some(time) => format!("had ended by {}", Utc(time)),
+                None => "has that name".to_owned(),
+            };
+            CommandError::Negative(format!("no backup {lack}: see `sterna backup list {dir}`"))
         })
     }
 
@@ -200,10 +219,7 @@ impl RestoreArgs {
         let time = self.time();
         let now = clock::wall();
         if time > Some(Wall(now.0 + PRECISION_MICROS)) {
-            return Err(CommandError::Negative(format!(
-                "nothing was changed: --at is in the future: it is {} now. Write the time in UTC, or with an offset such as +01:00",
-                Utc(now)
-            )));
+            return Err(in_the_future(now));
         }
         if time.is_none() && (self.missing || self.may_delete(keys)) {
             writeln!(

@@ -31,7 +31,7 @@ const FORMS: [&str; 17] = [
     "%a %e %b %Y %T",
     "%a %b %e %T %Y %z",
 ];
-const HELP: &str = "there is no such time, or it is ambiguous, like the names of zones other than UTC: write a time in UTC as \
+const HELP: &str = "its form is unknown or ambiguous, or its date, weekday or hour does not exist: write a time in UTC as \
     2026-11-23T09:30, with an offset as 2026-11-23T10:30+01:00, in seconds since 1970, or the name of a backup";
 
 /// The state to which a restore goes back.

@@ -605,6 +605,16 @@ async fn a_backup_of_a_slow_clock_is_no_earlier_than_those_before_it() {
 }
 
 #[tokio::test]
+async fn a_local_time_that_is_in_the_future_restores_nothing() {
+    let setup = Setup::new().await;
+    dated(&setup, &[2]).await;
+
+    let local = ago(Duration::from_mins(30)).replace('Z', "-01:00");
+    let output = setup.run(&format!("restore @backups --at {local}")).await;
+    assert_contains(&output, "nothing was changed: --at is in the future");
+}
+
+#[tokio::test]
 async fn a_time_may_have_an_offset() {
     let setup = Setup::new().await;
     let names = dated(&setup, &[6, 4, 2]).await;
