@@ -107,7 +107,9 @@ fn fault_in(directive: &str) -> Option<String> {
 
     // The parser takes a mistyped level for a module, nothing for the level `error`, and a space for a part of a name.
     if level.is_empty() || level.parse::<LevelFilter>().is_err() || module.contains(' ') {
-        return Some(format!("`{directive}` is neither LEVEL nor MODULE=LEVEL"));
+        return Some(format!(
+            "{directive:?} is neither LEVEL nor MODULE=LEVEL, with the level error, warn, info, debug, trace or off"
+        ));
     }
 
     let is_of_program = module.starts_with("sterna::");

@@ -112,9 +112,10 @@ impl Columns {
             (None, _) => None,
         };
         let Some(time) = time else {
+            let lack = wanted.map_or(String::new(), |name| format!(", but no {name:?}"));
             return Err(format!(
-                "has the columns {header:?}: name the one with round trips in milliseconds with --rtt-column. The regions must be in \
-                 the columns `from` and `to`, or in the first two"
+                "has the columns {header:?}{lack}. If one has round trips in milliseconds, name it with --rtt-column. Convert seconds \
+                 or one-way times first. The regions must be in the columns `from` and `to`, or in the first two"
             ));
         };
 

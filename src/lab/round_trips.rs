@@ -165,7 +165,7 @@ impl RoundTripArgs {
             found.retain(|it| it.a != it.b && !unknown.contains(&it.a) && !unknown.contains(&it.b));
             if found.is_empty() {
                 return Err(refuse(&format!(
-                    "name two of the regions {}",
+                    "name two of the regions {}; its other names are {unknown:?}",
                     regions.join(", ")
                 )));
             }

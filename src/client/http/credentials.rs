@@ -82,7 +82,12 @@ impl Credentials {
 
         let text = File::open(file).and_then(text::read);
         let text = text.map_err(|error| unreadable(Path::new(file), &error))?;
-        Ok(Some(text.trim().to_owned()))
+
+        let token = text.trim();
+        if token.is_empty() {
+            return Err(Error::Credentials(format!("{file} has no token")));
+        }
+        Ok(Some(token.to_owned()))
     }
 
     /// Like [`Self::tls`], but refuses a file of CAs that is empty, as it is for a moment while it is overwritten.
@@ -206,5 +211,9 @@ mod tests {
         std::fs::write(&file, b"a\xfc").unwrap();
         let error = credentials.token().unwrap_err().to_string();
         assert!(error.contains("line 1 is not UTF-8"), "{error}");
+
+        std::fs::write(&file, b"\xff\xfe\r\0\n\0").unwrap();
+        let error = credentials.token().unwrap_err().to_string();
+        assert!(error.contains("has no token"), "{error}");
     }
 }

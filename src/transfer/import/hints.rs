@@ -33,7 +33,9 @@ fn convert(path: &Path, command: &str, ending: &str, options: &str) -> String {
 pub(super) fn not_utf8(path: &Path, format: Format) -> String {
     let command = "iconv -f WINDOWS-1252 -t UTF-8";
     let how = convert(path, command, format.ending(), "");
-    format!("not UTF-8: if the file is from Windows in a western language, {how}")
+    format!(
+        "not UTF-8: correct this place. If the whole file is from Windows in a western language, save it as UTF-8, or {how}"
+    )
 }
 
 /// Refuses files whose first bytes show that they are no text.

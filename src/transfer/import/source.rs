@@ -564,7 +564,7 @@ mod tests {
     fn other_encodings_matter_only_in_columns_that_are_needed() {
         let table = b"id,gr\xf6\xdfe,v\n1,Z\xfcrich,a\n2,b,Z\xfcrich";
         check("csv id v", table, &["2 1=a", "3 ! not UTF-8"]);
-        let refused = "! FILE names columns that are not UTF-8: if the file is from Windows";
+        let refused = "! FILE names columns that are not UTF-8: correct this place";
         check("csv id", table, &[refused]);
         check("csv id größe", table, &[refused]);
         check(
