@@ -126,7 +126,7 @@ pub(super) fn reminder(status: &Status) -> Option<String> {
     // An empty node that waits for its cluster has yet to learn the version.
     (status.ready && cluster_version < known).then(|| {
         format!(
-            "the cluster version is {cluster_version} of {known}, so that nodes can go back to the previous release: see `sterna upgrade \
+            "the cluster version is {cluster_version} of {known}, so that nodes can go back to 0.6.0: see `sterna upgrade \
              status`"
         )
     })
@@ -182,7 +182,7 @@ impl Versions {
         if !is_finished && can_finish {
             writeln!(
                 out,
-                "When no node has to go back to the previous release, run `sterna upgrade finish`."
+                "When no node has to go back to 0.6.0, run `sterna upgrade finish`."
             )?;
         }
         Ok(Exit::success_if(is_finished))

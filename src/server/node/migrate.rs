@@ -19,8 +19,17 @@ pub(super) fn store_lifted_topology(data: &Path) -> io::Result<()> {
     };
 
     let lifted = Revision::parse(&stored).map_err(io::Error::other)?;
-    if serde_json::from_slice::<Revision>(&stored)? == lifted {
+    let before: Revision = serde_json::from_slice(&stored)?;
+    if before == lifted {
         return Ok(());
+    }
+
+    if before.cluster_version < lifted.cluster_version {
+        tracing::warn!(
+            "the data rises from cluster version {} to {}: start no older program on this directory. See docs/upgrading.md",
+            before.cluster_version,
+            lifted.cluster_version
+        );
     }
     store_revision(data, &lifted)
 }

@@ -175,8 +175,9 @@ fn release_warning(topology: &Topology, peer: &NetStats) -> Option<String> {
     let name = &topology.node(peer.peer)?.name;
     peer.is_too_old.then(|| {
         format!(
-            "{name} runs a release that is too old for this cluster, and may serve clients without the cluster's data. Stop it, and \
-             install the cluster's release: see `A new machine has an earlier release` in docs/recovery.md"
+            "{name} runs a release or a cluster version that is too old for this node. Stop it, and start this release there. If it has \
+             the cluster's data, see `Upgrade from an earlier release` in docs/upgrading.md. If it is new, it may serve clients without \
+             that data: see `A new machine has an earlier release` in docs/recovery.md"
         )
     })
 }
