@@ -25,7 +25,7 @@ async fn a_peer_below_the_previous_version_is_refused_with_advice_and_no_write_i
     }
     until("the status names the old node", async || {
         let warnings = cluster.get("eu-1", "status")["warnings"].to_string();
-        warnings.contains("us-1 runs a release that is too old")
+        warnings.contains("us-1 runs a release or a cluster version that is too old")
     })
     .await;
 
