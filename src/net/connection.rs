@@ -20,6 +20,7 @@ use super::frame::{FrameError, FrameReader, compress};
 use super::greeting::{GreetingError, Greetings};
 use super::lane::Lane;
 use super::peer::{Peer, add};
+use super::tls::common_version;
 use super::transport::{CLOSE_PROTOCOL_ERROR, CLOSE_REPLACED, CLOSE_STOPPING};
 
 /// Chunks of a stream that are read at once.
@@ -200,8 +201,10 @@ impl PeerConnection {
         began_at: Instant,
     ) -> Result<Self, PeerError> {
         let [first @ .., last] = Lane::ALL;
+        let version = common_version(connection);
+
         let mut senders = Vec::with_capacity(Lane::ALL.len());
-        for lane in first {
+        for lane in first.into_iter().filter(|it| it.is_in(version)) {
             senders.push(open_lane(connection, lane).await?);
         }
         let receivers;
@@ -303,7 +306,9 @@ async fn open_lane(connection: &Connection, lane: Lane) -> Result<(Lane, SendStr
 }
 
 async fn accept_lanes(connection: &Connection) -> Result<Vec<(Lane, RecvStream)>, PeerError> {
-    let mut lanes: Vec<Lane> = Lane::ALL.to_vec();
+    let version = common_version(connection);
+    let mut lanes = Vec::from_iter(Lane::ALL.into_iter().filter(|it| it.is_in(version)));
+
     let mut receivers = Vec::with_capacity(lanes.len());
     while !lanes.is_empty() {
         let mut stream = connection.accept_uni().await?;

@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use sterna_core::Feature;
 use sterna_core::node::Message;
 use sterna_core::replicate::RegionMessage;
 
@@ -23,35 +24,45 @@ pub enum Lane {
     Changes,
     /// Snapshots.
     Bulk,
-    /// Pub/sub messages, subscriber counts and inquiries, none of which the event loop handles.
+    /// Pub/sub messages, subscriber counts, and the inquiries that clients cause. The event loop handles none of these.
     Published,
     /// Statuses and receipts between regions, which must not wait behind the changes.
     Feedback,
+    /// The inquiries by which nodes look after the cluster. Clients cannot fill it, so a busy node does not seem dead.
+    Questions,
 }
 
 impl Lane {
     /// All lanes, the most urgent first.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Control,
         Self::Consensus,
         Self::Requests,
         Self::Feedback,
+        Self::Questions,
         Self::Changes,
         Self::Published,
         Self::Bulk,
     ];
+
+    /// Whether a connection of this cluster version has the lane.
+    pub(super) fn is_in(self, cluster_version: u16) -> bool {
+        self != Self::Questions || Feature::QuestionLane.is_in(cluster_version)
+    }
 
     /// The priority of the lane's stream. Lanes of equal priority take turns packet by packet, so none starves another: a backlog may
     /// last for hours, and so may the snapshot that a strong keyspace needs for its quorum.
     pub(super) fn priority(self) -> i32 {
         let like = match self {
             Self::Control | Self::Consensus | Self::Requests => self,
-            Self::Feedback | Self::Changes | Self::Published | Self::Bulk => Self::Changes,
+            Self::Feedback | Self::Questions | Self::Changes | Self::Published | Self::Bulk => {
+                Self::Changes
+            }
         };
         -(like as i32)
     }
 
-    /// The lane of a message.
+    /// The lane of a message. Only the sender of an inquiry knows whether it belongs in [`Self::Questions`] instead.
     pub fn of(message: &Message) -> Self {
         match message {
             Message::Hello { .. }

@@ -40,6 +40,8 @@ pub(super) struct Peer {
     /// Cancelled when the node stops, or the peer is removed.
     pub(super) stop: CancellationToken,
     lanes: [LaneQueue; Lane::ALL.len()],
+    /// Whether the current or last connection has [`Lane::Questions`].
+    has_question_lane: AtomicBool,
     pub(super) counters: Counters,
     state: Mutex<ConnectionState>,
 }
@@ -85,7 +87,7 @@ impl Peer {
             Lane::Published | Lane::Feedback => LaneQueue::new(config.lane_bytes_max, usize::MAX),
             Lane::Requests => LaneQueue::new(config.request_bytes_max, config.lane_messages_max),
             Lane::Changes => LaneQueue::new(config.change_bytes_max, usize::MAX),
-            Lane::Control | Lane::Consensus | Lane::Bulk => {
+            Lane::Control | Lane::Consensus | Lane::Questions | Lane::Bulk => {
                 LaneQueue::new(config.lane_bytes_max, config.lane_messages_max)
             }
         };
@@ -103,6 +105,7 @@ impl Peer {
             refuses_as_unlisted: AtomicBool::new(false),
             stop,
             lanes: Lane::ALL.map(queue),
+            has_question_lane: AtomicBool::new(false),
             counters: Counters::default(),
             state: Mutex::default(),
         }
@@ -131,6 +134,7 @@ impl Peer {
             consensus,
             requests,
             feedback,
+            questions,
             changes,
             published,
             bulk,
@@ -141,6 +145,7 @@ impl Peer {
             Lane::Requests => requests,
             Lane::Changes => changes,
             Lane::Feedback => feedback,
+            Lane::Questions => questions,
             Lane::Bulk => bulk,
             Lane::Published => published,
         }
@@ -148,6 +153,9 @@ impl Peer {
 
     /// Queues a message. If that is not possible, drops and counts it, and returns false.
     pub(super) fn send(&self, lane: Lane, message: &Message) -> bool {
+        let lacks_lane = lane == Lane::Questions && !self.has_question_lane.load(Ordering::Relaxed);
+        let lane = if lacks_lane { Lane::Published } else { lane };
+
         let queued = self.lane(lane).push(message);
         let counter = match queued {
             Ok(()) => &self.counters.sent_messages,
@@ -172,6 +180,11 @@ impl Peer {
         self.reported_removal.store(false, Ordering::Relaxed);
         self.refuses_as_unlisted.store(false, Ordering::Relaxed);
         self.is_too_old.store(false, Ordering::Relaxed);
+
+        let has_question_lane = Lane::Questions.is_in(common_version(connection));
+        self.has_question_lane
+            .store(has_question_lane, Ordering::Relaxed);
+
         let address = canonical(connection.remote_address());
         self.last_address.send_replace(Some(address));
         let before = self.lock().connection.replace(connection.clone());

@@ -27,6 +27,7 @@ mod migrate;
 mod node_down;
 mod partiql;
 mod privacy;
+mod questions;
 mod redis;
 mod sizes;
 mod strong;

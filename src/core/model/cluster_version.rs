@@ -38,6 +38,10 @@ pub enum Feature {
     WatchVectors,
     /// `encrypted_volumes` in the topology file.
     EncryptedVolumes,
+    /// A purge goes on without a node that is away, and the record of purges names that node. An earlier release would drop the name.
+    PartialPurges,
+    /// The questions by which nodes look after the cluster have a lane of their own. This depends on the version of the connection.
+    QuestionLane,
 }
 
 impl Feature {
@@ -57,7 +61,9 @@ impl Feature {
             | Self::FlushVectors
             | Self::LoggedReplies
             | Self::WatchVectors
-            | Self::EncryptedVolumes => 12,
+            | Self::PartialPurges
+            | Self::EncryptedVolumes
+            | Self::QuestionLane => 12,
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::harness::{Cluster, Logs, TestNode, connected};
+use super::harness::{Cluster, Logs, TestNode, connected, small};
+use crate::{Lane, NetEvent};
 
 /// Starts two nodes that know different cluster versions. The first connects to the second.
 async fn start(versions: [u16; 2]) -> [TestNode; 2] {
@@ -21,6 +22,22 @@ async fn connections_have_the_highest_version_that_both_nodes_know() {
                 "{versions:?}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn questions_share_the_lane_of_published_messages_only_with_the_previous_release() {
+    for (versions, wanted) in [
+        ([12, 12], Lane::Questions),
+        ([12, 11], Lane::Published),
+        ([11, 12], Lane::Published),
+    ] {
+        let [first, mut second] = start(versions).await;
+        assert!(first.network.send(second.id, Lane::Questions, &small(1)));
+
+        let event = second.next().await;
+        let is_right = matches!(event, NetEvent::Messages { lane, .. } if lane == wanted);
+        assert!(is_right, "{versions:?}: {event:?}");
     }
 }
 

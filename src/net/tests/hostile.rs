@@ -79,7 +79,7 @@ impl FaultyPeer {
 #[tokio::test]
 async fn bad_frames_close_the_connection_and_nothing_else() {
     let (caller, mut node) = FaultyPeer::new();
-    let tags = [0, 1, 2, 3, 4, 5, 6];
+    let tags = [0, 1, 2, 3, 4, 5, 6, 7];
     for (bytes, reason) in [
         (&[0xff, 0xff, 0xff, 0x7f, 0][..], "beyond the limit"),
         (&[1, 0, 0, 0, 0x80, 1], "unknown flags"),
@@ -98,7 +98,7 @@ async fn bad_frames_close_the_connection_and_nothing_else() {
 #[tokio::test]
 async fn bad_lanes_close_the_connection_before_it_counts() {
     let (caller, mut node) = FaultyPeer::new();
-    for tags in [[0, 1, 2, 3, 4, 5, 5], [0, 1, 2, 3, 4, 5, 9]] {
+    for tags in [[0, 1, 2, 3, 4, 5, 6, 6], [0, 1, 2, 3, 4, 5, 6, 9]] {
         let close_reason = caller.provoke(tags, &[]).await;
         assert!(close_reason.contains("second lane"), "{close_reason}");
     }
@@ -117,7 +117,7 @@ async fn random_frames_never_bring_a_node_down() {
         bytes.extend((1..length).map(|_| rng.u8(..)));
         // Random bytes may be a valid frame, so an invalid one follows.
         bytes.extend([0; 5]);
-        caller.provoke([0, 1, 2, 3, 4, 5, 6], &bytes).await;
+        caller.provoke([0, 1, 2, 3, 4, 5, 6, 7], &bytes).await;
         node.connected(1).await;
         while !matches!(node.next().await, crate::NetEvent::Disconnected { .. }) {}
     }

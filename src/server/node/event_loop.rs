@@ -273,14 +273,16 @@ impl EventLoop {
             }
             Event::Net(NetEvent::Messages {
                 from,
+                lane,
                 messages,
                 permit,
-                ..
             }) => {
                 for message in messages {
                     if let Message::ClusterVersion(report) = message {
                         let shared = &self.shared;
                         shared.founding.on_report(from, report, &shared.network);
+                    } else if let Message::Inquiry(inquiry) = message {
+                        self.shared.on_inquiry(lane, from, *inquiry);
                     } else {
                         self.node.step(now, Input::Message(from, message));
                     }

@@ -9,6 +9,11 @@ use super::handle::NodeState;
 impl NodeState {
     /// Queues a message for a node, without the confined data that this node may not get. Returns whether anything was queued.
     pub(super) fn send(&self, to: NodeId, message: Message) -> bool {
+        self.send_in(Lane::of(&message), to, message)
+    }
+
+    /// Like [`Self::send`], in another lane than the usual one of the message.
+    pub(super) fn send_in(&self, lane: Lane, to: NodeId, message: Message) -> bool {
         let Some(message) = self.layout.load().screen(to, message) else {
             tracing::debug!(
                 peer = to.0,
@@ -16,6 +21,6 @@ impl NodeState {
             );
             return false;
         };
-        self.network.send(to, Lane::of(&message), &message)
+        self.network.send(to, lane, &message)
     }
 }

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use sterna_core::node::{Inquiry, InquiryBody, Message};
 use sterna_core::{Duration, KeyspaceId, NodeId};
+use sterna_net::Lane;
 use tokio::sync::{self, mpsc};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,7 +20,7 @@ use super::handle::{Handle, NodeState};
 const QUESTIONS_MAX: usize = 256;
 /// Questions that may wait for the Redis endpoint. Each client connection of another node may ask one.
 const REDIS_QUESTIONS_MAX: usize = 4_096;
-/// The longest answer, so that answers do not hold up the published messages in their lane.
+/// The longest answer, so that it does not hold up the other messages in its lane.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Relays are tried if there is no answer this long after two round trips.
 const RELAY_AFTER: Duration = Duration::from_millis(100);
@@ -55,6 +56,8 @@ pub struct IncomingQuestion {
     asker: NodeId,
     /// The asker, or its relay.
     from: NodeId,
+    /// The answer takes the lane of its question.
+    lane: Lane,
 }
 
 /// A reply to a question, and the node that has sent or relayed it.
@@ -102,7 +105,8 @@ impl Inquiries {
 }
 
 impl Handle {
-    /// Asks another node a question that names no key. Returns before the timeout if no node is connected to it.
+    /// Asks another node a question that names no key. The time for the way is added to the timeout. Returns sooner if no node is
+    /// connected to it.
     ///
     /// # Errors
     /// There is no answer.
@@ -149,11 +153,22 @@ impl Handle {
             keyspace,
             ..inquiry
         };
+
+        // Clients cause the questions about keys, and could crowd out those on which the health of the cluster depends.
+        let lane = if keyspace.is_some() {
+            Lane::Published
+        } else {
+            Lane::Questions
+        };
+        let send = |to| shared.send_inquiry(lane, to, inquiry.clone());
+
         let began = Instant::now();
+        let deadline = began + timeout + shared.longest_way();
+
         // The routes on which an answer may still come.
         let (mut routes, mut reply) = (0, None);
         if let Some(peer) = direct
-            && shared.send_inquiry(target, inquiry.clone())
+            && send(target)
         {
             let direct_timeout = (2 * peer.rtt + RELAY_AFTER).min(timeout / 2);
             reply = reply_before(began + direct_timeout, &mut replies).await;
@@ -162,13 +177,11 @@ impl Handle {
         if reply.is_none() {
             // A relay outside the regions of a confined keyspace gets nothing, and so does not count as a route.
             let relays = shared.relays(target).into_iter();
-            routes += relays
-                .filter(|relay| shared.send_inquiry(*relay, inquiry.clone()))
-                .count();
+            routes += relays.filter(|relay| send(*relay)).count();
         }
         for _ in 0..routes {
             if reply.is_none() {
-                reply = reply_before(began + timeout, &mut replies).await;
+                reply = reply_before(deadline, &mut replies).await;
             }
             if let Some((from, InquiryBody::Answer(answer))) = reply.take() {
                 let via = (from != target).then_some(from);
@@ -192,7 +205,7 @@ impl Handle {
         let shared = &*self.shared;
         let (inquiry, mut replies, _open) =
             shared.open_inquiry(target, InquiryBody::RedisQuestion(question));
-        if shared.send_inquiry(target, inquiry)
+        if shared.send_inquiry(Lane::Published, target, inquiry)
             && let Some((_, InquiryBody::Answer(answer))) =
                 reply_before(Instant::now() + timeout, &mut replies).await
         {
@@ -227,7 +240,8 @@ impl Handle {
             body: InquiryBody::Answer(answer),
             keyspace: None,
         };
-        self.shared.send_inquiry(question.from, inquiry);
+        self.shared
+            .send_inquiry(question.lane, question.from, inquiry);
     }
 }
 
@@ -251,7 +265,7 @@ impl NodeState {
         (inquiry, replies, OpenQuestion(&self.inquiries, id))
     }
 
-    pub(super) fn on_inquiry(&self, from: NodeId, inquiry: Inquiry) {
+    pub(super) fn on_inquiry(&self, lane: Lane, from: NodeId, inquiry: Inquiry) {
         let Inquiry {
             id, asker, target, ..
         } = inquiry;
@@ -261,6 +275,7 @@ impl NodeState {
             id,
             asker,
             from,
+            lane,
         };
         match inquiry.body {
             InquiryBody::Question(body) if target == self.node => {
@@ -271,7 +286,7 @@ impl NodeState {
                 _ = self.inquiries.redis_incoming.try_send(question(body));
             }
             InquiryBody::Question(_) => {
-                if from == asker && !self.send_inquiry(target, inquiry) {
+                if from == asker && !self.send_inquiry(lane, target, inquiry) {
                     let reply = Inquiry {
                         id,
                         asker,
@@ -279,7 +294,7 @@ impl NodeState {
                         body: InquiryBody::NoRoute,
                         keyspace: None,
                     };
-                    self.send_inquiry(asker, reply);
+                    self.send_inquiry(lane, asker, reply);
                 }
             }
             body @ (InquiryBody::Answer(_) | InquiryBody::NoRoute) if asker == self.node => {
@@ -290,7 +305,7 @@ impl NodeState {
             }
             InquiryBody::Answer(_) | InquiryBody::NoRoute => {
                 if from == target {
-                    self.send_inquiry(asker, inquiry);
+                    self.send_inquiry(lane, asker, inquiry);
                 }
             }
         }
@@ -319,9 +334,16 @@ impl NodeState {
         relays.into_values().collect()
     }
 
+    /// How long a question and its answer may travel. Through a relay, they take two round trips.
+    fn longest_way(&self) -> Duration {
+        let peers = self.network.stats().into_iter();
+        let round_trips = peers.filter(|peer| peer.is_connected).map(|peer| peer.rtt);
+        2 * round_trips.max().unwrap_or_default()
+    }
+
     /// Returns whether the inquiry was queued.
-    fn send_inquiry(&self, to: NodeId, inquiry: Inquiry) -> bool {
-        self.send(to, Message::Inquiry(Box::new(inquiry)))
+    fn send_inquiry(&self, lane: Lane, to: NodeId, inquiry: Inquiry) -> bool {
+        self.send_in(lane, to, Message::Inquiry(Box::new(inquiry)))
     }
 }
 

@@ -14,7 +14,7 @@ use sterna_core::node::{
     Subscriptions, Topic, TopicKind,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Time, glob};
-use sterna_net::NetEvent;
+use sterna_net::{Lane, NetEvent};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -310,7 +310,7 @@ impl NodeState {
         });
 
         for inquiry in inquiries {
-            self.on_inquiry(from, inquiry);
+            self.on_inquiry(Lane::Published, from, inquiry);
         }
     }
 
