@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,11 +40,26 @@ pub fn verified(stored: &[u8]) -> Option<&[u8]> {
 
 /// Replaces a file and syncs it. After a crash it has either the old or the new content.
 pub fn replace(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    replace_with(directory, name, |_| Ok(content))
+}
+
+/// Like [`replace`], with a content that depends on the new file, which is still empty.
+///
+/// # Errors
+/// The file cannot be written, or `content` fails.
+pub fn replace_with<Content: AsRef<[u8]>>(
+    directory: &Path,
+    name: &str,
+    content: impl FnOnce(&File) -> io::Result<Content>,
+) -> io::Result<()> {
     let next = directory.join(format!("{name}.next"));
 
     watched(DiskCall::Background, || {
-        fs::write(&next, content)?;
-        File::open(&next)?.sync_all()?;
+        let mut file = File::create(&next)?;
+        let content = content(&file)?;
+        file.write_all(content.as_ref())?;
+        file.sync_all()?;
+
         fs::rename(&next, directory.join(name))?;
         sync_directory(directory)
     })
