@@ -45,9 +45,10 @@ pub(crate) struct NodeCommandArgs {
 enum Action {
     /// Show all nodes, the spare replicas, and what the cluster does about nodes that are down
     List,
-    /// Say whether all partitions have a majority without a node; exit code 1 if not
+    /// Say whether all partitions go on without a node; exit code 1 if not
     ///
-    /// The answer reserves nothing. Ask right before you stop the node, and stop one node at a time.
+    /// Their other replicas must work, reach each other, and have disk space. The answer reserves nothing: ask right before you stop the
+    /// node, and stop one node at a time. Stop hooks that may run at the same time ask `GET /stopz`, which lets them take turns.
     MayStop(MayStopArgs),
     /// Keep a node's replicas where they are for a time, even if it is down
     ///

@@ -45,6 +45,12 @@ impl Group {
         self.wanted.len() < 3
     }
 
+    /// The nodes of its voters that work. A node may occur twice.
+    pub fn working_voters(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.view.voters.iter().flatten();
+        voters.filter(|it| it.is_working).map(|it| it.node)
+    }
+
     /// Whether a replica is not where the placement wants it, or does not work.
     pub fn lacks_replica(&self) -> bool {
         let is_absent = |node: &NodeId| !self.view.has_voter(*node);
@@ -137,33 +143,22 @@ impl<'a> Census<'a> {
         &self.groups
     }
 
-    /// Whether all groups have a majority without a node.
-    pub fn may_stop(&self, node: NodeId) -> bool {
-        self.groups_that_need(node).next().is_none()
-    }
+    /// The groups without a leader that may have a replica on a node which is out and down. Such a replica cannot be replaced.
+    ///
+    /// Only a leader knows the voters of its group, so these are all groups of the node's region that have none.
+    pub fn groups_without_majority(&self, node: NodeId) -> impl Iterator<Item = &GroupId> {
+        let is_missed = self.topology.out.contains(&node) && self.down_for(node).is_some();
+        let own = self.topology.region_of(node).filter(|_| is_missed);
 
-    /// The groups that would have no majority without a node.
-    pub fn groups_that_need(&self, node: NodeId) -> impl Iterator<Item = (&GroupId, &Group)> {
-        let silent_in = self.topology.region_of(node).map(|it| it.id);
-        let silent_in = silent_in.filter(|_| !self.testimonies.contains_key(&node));
-
-        self.groups.iter().filter(move |((region, _), group)| {
-            // If neither a leader nor the node has answered, as behind a cut, the voters are only guessed from a placement that may be
-            // outdated, or not reached yet. Then any node of the region may be one.
-            let is_near = silent_in.is_some_and(|own| [own, RegionId::ALL].contains(region));
-            if is_near && group.leader.is_none() && group.view.spare() < 0 {
-                return true;
-            }
-
-            let is_needed_now =
-                group.view.has_voter(node) && group.view.spare_without(Some(node)) < 0;
-
-            // A replica that has caught up may become a voter at any moment, and then another one ceases to be.
-            let is_joining = group.wanted.contains(&node) && !group.view.has_voter(node);
-            let others = group.wanted.iter().filter(|it| **it != node);
-            let up = others.filter(|it| group.view.has_working_voter(**it));
-            is_needed_now || is_joining && self.is_up(node) && 2 * up.count() <= group.wanted.len()
-        })
+        let groups = self
+            .groups
+            .iter()
+            .filter(move |((region, partition), group)| {
+                own.is_some_and(|own| [own.id, RegionId::ALL].contains(region))
+                    && group.leader.is_none()
+                    && !self.topology.creating.contains(&partition.keyspace)
+            });
+        groups.map(|(id, _)| id)
     }
 
     /// For how long a node has been down, at least. `None` if no majority of its region says that it is silent now.

@@ -1,17 +1,18 @@
 //! Decides which node goes out or comes back in, and otherwise says why none does.
 //!
 //! A wrong decision costs copies, but no data and no majority: a step only changes the placement, and Raft makes a new replica a voter
-//! when it has caught up. So nothing here needs to be exact, and testimonies may be a few seconds old.
+//! when it has caught up. So nothing here needs to be exact, and testimonies may be a few seconds old. For the same reason, a group that
+//! cannot move holds up no other: it keeps its voters until it has a majority again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::node::METADATA;
+use sterna_core::node::{Layout, METADATA};
 use sterna_core::{Duration, NodeId, RegionId};
 
 use super::census::placed_groups;
 use super::records::first_probation;
 use super::spread::keeps_spread;
-use super::{Census, GroupId};
+use super::{Census, Group, GroupId};
 use crate::{NodeDescriptor, Region};
 
 /// After its copies, a node must have this multiple of `disk_low_bytes` left. Below that, operators get a warning about its disk.
@@ -20,17 +21,32 @@ const RESERVE_FACTOR: u64 = 2;
 /// A change that the cluster makes by itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
+    /// Ends the growth of a keyspace, because this node is down. A growth waits for all nodes, and the other steps wait for the growth.
+    AbortGrowth(NodeId),
     /// Other nodes get the replicas of this one.
     PutOut(NodeId),
+    /// Takes the first node in and puts the second out, at once. Neither step is possible by itself, because the first node is the only
+    /// substitute for the second, and groups that lack the second have no spare replica.
+    Exchange(NodeId, NodeId),
     /// The node gets its replicas back.
     TakeIn(NodeId),
 }
 
 impl Step {
-    /// The node that goes out or comes in.
+    /// The node that the step is about. Of an exchange, it is the one that comes in.
     pub fn node(self) -> NodeId {
-        let (Self::PutOut(node) | Self::TakeIn(node)) = self;
+        let (Self::AbortGrowth(node)
+        | Self::PutOut(node)
+        | Self::Exchange(node, _)
+        | Self::TakeIn(node)) = self;
         node
+    }
+
+    fn takes_in(self) -> Option<NodeId> {
+        match self {
+            Self::Exchange(node, _) | Self::TakeIn(node) => Some(node),
+            Self::AbortGrowth(_) | Self::PutOut(_) => None,
+        }
     }
 }
 
@@ -49,8 +65,10 @@ pub enum Obstacle {
     NotDue(Duration),
     /// A change that is not complete adds it, and it has no replica yet.
     Joining,
-    /// A group that would move has no majority, and so cannot change its members.
+    /// None of its groups has a majority, so none can change its members; or this group of a new keyspace is electing its first leader.
     NoMajority(GroupId),
+    /// It has returned, but this group has no spare replica, and would exchange a working one without gaining a spare.
+    NoSpare(GroupId),
     /// The replicas of this other node of its region are still being replaced.
     Replacing(NodeId),
     /// It is out, and has not returned.
@@ -65,7 +83,7 @@ pub enum Obstacle {
     NoSpace(NodeId),
     /// The topology has no leader in the home region, or that has not answered.
     NoHome,
-    /// The leader of the topology has not met most regions since its start.
+    /// No node of the home region has met most regions, so its disks may be old.
     HomeIsAlone,
     /// The cluster has stored no topology yet, and its nodes have different files.
     FilesDiffer,
@@ -114,7 +132,8 @@ impl Census<'_> {
         self.check_not_held(node, now_ms)?;
 
         let mut groups = self.groups().iter().filter(|(_, it)| it.concerns(node.id));
-        if let Some((id, _)) = groups.find(|(_, it)| it.view.spare() < 0) {
+        let can_any_move = groups.clone().any(|(_, it)| it.view.spare() >= 0);
+        if !can_any_move && let Some((id, _)) = groups.next() {
             return Err(Obstacle::NoMajority(*id));
         }
         if self.is_joining(node.id) {
@@ -159,32 +178,95 @@ impl Census<'_> {
         Ok(Step::TakeIn(node.id))
     }
 
-    /// The conditions that both kinds of steps have.
+    /// The conditions that both kinds of steps have. Returns the step, or the one that must be taken in its place.
     fn check_step(&self, step: Step, now_ms: u64) -> Result<Step, Obstacle> {
         if self.revision.growth.is_some() {
-            return Err(Obstacle::Growth);
+            // A node that has returned can wait until the growth has ended, unless it is the substitute for one that the growth waits for.
+            let dead = match step.takes_in() {
+                Some(returned) => self.node_that_needs(returned, now_ms),
+                None => Some(step.node()),
+            };
+            let dead = dead.ok_or(Obstacle::Growth)?;
+            self.check_home()?;
+            return Ok(Step::AbortGrowth(dead));
         }
 
         if let Some(id) = self.unfounded_group(step) {
             return Err(Obstacle::NoMajority(id));
         }
+        self.check_home()?;
 
+        let checked = self.check_moves(step, now_ms);
+        if let Err(Obstacle::NoSpare(_)) = checked
+            && let Some(dead) = self.node_that_needs(step.node(), now_ms)
+        {
+            return self.check_moves(Step::Exchange(step.node(), dead), now_ms);
+        }
+        checked
+    }
+
+    /// Checks the placement that a step leads to.
+    fn check_moves(&self, step: Step, now_ms: u64) -> Result<Step, Obstacle> {
+        // If the step cannot be made, the attempt to store it says why.
+        let Some(next) = self.layout_after(step, now_ms) else {
+            return Ok(step);
+        };
+
+        if step.takes_in().is_some()
+            && let Some(id) = self.group_at_risk(&next)
+        {
+            return Err(Obstacle::NoSpare(id));
+        }
+
+        match self.node_without_space(step, &next) {
+            Some(node) => Err(Obstacle::NoSpace(node)),
+            None => Ok(step),
+        }
+    }
+
+    /// Checks whether the home region may change the topology by itself.
+    fn check_home(&self) -> Result<(), Obstacle> {
         let mut groups = self.groups().iter();
         let home = self.revision.home();
         let metadata = groups.find(|((region, it), _)| *region == home && it.keyspace == METADATA);
         let decider = metadata.and_then(|(_, group)| self.testimonies.get(&group.leader?));
         let decider = decider.ok_or(Obstacle::NoHome)?;
-        if !decider.has_met_regions {
+
+        // Any node of the home can vouch for the revision, because it would know a later one.
+        let nodes = self
+            .topology
+            .region(home)
+            .into_iter()
+            .flat_map(|it| &it.nodes);
+        let mut testimonies = nodes.filter_map(|it| self.testimonies.get(&it.id));
+        let is_current =
+            testimonies.any(|it| it.has_met_regions && it.epoch <= self.revision.epoch);
+        if !is_current {
             return Err(Obstacle::HomeIsAlone);
         }
+
         if decider.files_differ {
             return Err(Obstacle::FilesDiffer);
         }
+        Ok(())
+    }
 
-        match self.node_without_space(step, now_ms) {
-            Some(node) => Err(Obstacle::NoSpace(node)),
-            None => Ok(step),
-        }
+    /// A node that is due to go out, and has substitutes only if one that has returned comes in.
+    fn node_that_needs(&self, returned: NodeId, now_ms: u64) -> Option<NodeId> {
+        let region = self.topology.region_of(returned)?;
+        let is_due = |node: &&NodeDescriptor| {
+            self.is_overdue(node.id)
+                && self.check_not_held(node, now_ms).is_ok()
+                && !self.is_joining(node.id)
+                && !self.topology.leaving.contains(&node.id)
+        };
+
+        let dead = region.nodes.iter().filter(is_due).find(|node| {
+            let mut without = self.missing_with(node, region);
+            without.remove(&returned);
+            !self.has_substitutes(node, region) && keeps_spread(self.topology, region, &without)
+        })?;
+        Some(dead.id)
     }
 
     fn check_not_held(&self, node: &NodeDescriptor, now_ms: u64) -> Result<(), Obstacle> {
@@ -196,24 +278,28 @@ impl Census<'_> {
 
     /// Whether a node of the same zone has been down for the whole wait, and has no substitute.
     fn is_zone_short(&self, node: &NodeDescriptor, region: &Region) -> bool {
-        let zone = region.nodes.iter().filter(|it| it.zone == node.zone);
-        let mut others = zone.filter(|it| !self.topology.out.contains(&it.id));
-
-        others.any(|it| {
-            let is_overdue = self.down_for(it.id).zip(self.topology.out_after);
-            is_overdue.is_some_and(|(down_for, wait)| down_for >= wait)
-                && !self.has_substitutes(it, region)
-        })
+        let mut zone = region.nodes.iter().filter(|it| it.zone == node.zone);
+        zone.any(|it| self.is_overdue(it.id) && !self.has_substitutes(it, region))
     }
 
-    /// Neighbours in its zone that are down, too, are no substitutes.
+    /// Whether a node is in, although it has been down for the whole wait.
+    fn is_overdue(&self, node: NodeId) -> bool {
+        let times = self.down_for(node).zip(self.topology.out_after);
+        !self.topology.out.contains(&node) && times.is_some_and(|(down_for, wait)| down_for >= wait)
+    }
+
     fn has_substitutes(&self, node: &NodeDescriptor, region: &Region) -> bool {
+        keeps_spread(self.topology, region, &self.missing_with(node, region))
+    }
+
+    /// A node, and those that are no substitutes for it: all that are out, and its neighbours in its zone that are down, too.
+    fn missing_with(&self, node: &NodeDescriptor, region: &Region) -> BTreeSet<NodeId> {
         let zone = region.nodes.iter().filter(|it| it.zone == node.zone);
         let down = zone.map(|it| it.id).filter(|it| !self.is_up(*it));
 
         let mut without = BTreeSet::from_iter(down.chain([node.id]));
         without.extend(&self.topology.out);
-        keeps_spread(self.topology, region, &without)
+        without
     }
 
     /// An operator may start a new node long after `apply`. If it went out, the change would be complete without it.
@@ -237,7 +323,7 @@ impl Census<'_> {
     }
 
     /// A group of a new keyspace that has no leader yet, and that a step may move. It would lose its named founders, and then need all
-    /// nodes to begin, even the dead ones.
+    /// nodes to begin, even the dead ones. A group whose founders are mostly down needs a dead node anyway, so nothing waits for it.
     fn unfounded_group(&self, step: Step) -> Option<GroupId> {
         let region = self.topology.region_of(step.node())?.id;
 
@@ -245,19 +331,52 @@ impl Census<'_> {
         let (id, _) = groups.find(|((of, partition), group)| {
             let founders = self.revision.founders.get(&partition.keyspace.0);
             let is_named = |node: &NodeId| founders.is_some_and(|it| it.contains_key(&node.0));
+            let up = group.wanted.iter().filter(|it| self.is_up(**it));
             group.wanted.iter().any(is_named)
+                && 2 * up.count() > group.wanted.len()
                 && group.leader.is_none()
                 && [region, RegionId::ALL].contains(of)
         })?;
         Some(*id)
     }
 
-    fn node_without_space(&self, step: Step, now_ms: u64) -> Option<NodeId> {
+    fn layout_after(&self, step: Step, now_ms: u64) -> Option<Layout> {
         let next = self.revision.heal(step, now_ms).ok()?;
-        let layout = next.layout(&next.topology().ok()?, step.node());
+        Some(next.layout(&next.topology().ok()?, step.node()))
+    }
 
+    /// A group whose last majority the next placement would make depend on a node that has just failed, and may well fail again.
+    fn group_at_risk(&self, next: &Layout) -> Option<GroupId> {
+        let (id, _) = placed_groups(next).find(|(id, wanted)| {
+            let group = self.groups().get(id);
+            group.is_some_and(|it| self.spends_last_majority(it, wanted))
+        })?;
+        Some(id)
+    }
+
+    /// A group with fewer than three replicas never has a spare one, so it would keep the node out for good.
+    fn spends_last_majority(&self, group: &Group, wanted: &[NodeId]) -> bool {
+        let moves = wanted.iter().any(|it| !group.wanted.contains(it));
+        if !moves || group.is_unreplicated() || group.view.spare() > 0 {
+            return false;
+        }
+
+        let mut voters = group.view.voters.iter().flatten();
+        let loses_replica = voters.any(|it| self.is_up(it.node) && !wanted.contains(&it.node));
+
+        let is_behind =
+            |node: NodeId| group.leader.is_some() && group.view.failed().any(|it| it == node);
+        let working = wanted
+            .iter()
+            .filter(|it| self.is_up(**it) && !is_behind(**it));
+        let gains_spare = working.count() > wanted.len() / 2 + 1;
+
+        loses_replica && !gains_spare
+    }
+
+    fn node_without_space(&self, step: Step, layout: &Layout) -> Option<NodeId> {
         let mut copies: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for (id, wanted) in placed_groups(&layout) {
+        for (id, wanted) in placed_groups(layout) {
             let Some(group) = self.groups().get(&id) else {
                 continue;
             };
@@ -274,7 +393,7 @@ impl Census<'_> {
             };
 
             // The copies of a node that comes back replace what it has stored.
-            let is_back = step == Step::TakeIn(*node);
+            let is_back = step.takes_in() == Some(*node);
             let reused = if is_back { testimony.stored_bytes } else { 0 };
             let space = testimony.free_bytes.saturating_add(reused);
             layout.nodes.get(node) == Some(&layout.region) && space < bytes.saturating_add(reserve)

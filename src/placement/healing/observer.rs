@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::node::{GroupView, View};
 use sterna_core::{Duration, NodeId, PartitionId, RegionId, Time};
 
+use super::StopTickets;
 use super::records::first_probation;
 use crate::Topology;
 
@@ -38,16 +39,20 @@ pub struct Testimony {
     pub epoch: u64,
     /// The other nodes of its region. Empty while it hears no majority of them.
     pub contacts: Vec<(NodeId, Contact)>,
+    /// See [`View::silent`]. `None` from release 0.6.0.
+    pub silent: Option<BTreeSet<NodeId>>,
     /// See [`View::groups`].
     pub groups: Vec<(PartitionId, GroupView)>,
     /// See [`View::votes`].
     pub votes: Vec<(PartitionId, bool)>,
-    /// Whether it has met most regions since its start; see [`Observer::on_regions`].
+    /// Whether it has met most regions; see [`Observer::on_regions`].
     pub has_met_regions: bool,
     /// See [`Membership::files_differ`](crate::membership::Membership::files_differ).
     pub files_differ: bool,
     /// Whether it is about to stop.
     pub is_stopping: bool,
+    /// See [`StopQueue::tickets`](super::StopQueue::tickets).
+    pub stop_tickets: Option<StopTickets>,
     /// The free space on its disk.
     pub free_bytes: u64,
     /// The size of its store.
@@ -60,6 +65,18 @@ pub struct Observer {
     observed_at: Option<Time>,
     contacts: BTreeMap<NodeId, Contact>,
     met_regions: BTreeSet<RegionId>,
+}
+
+impl Testimony {
+    /// Whether it says that it does not hear a node.
+    pub(super) fn misses(&self, node: NodeId) -> bool {
+        if let Some(silent) = &self.silent {
+            return silent.contains(&node);
+        }
+
+        let mut contacts = self.contacts.iter();
+        contacts.any(|(about, contact)| *about == node && contact.up_for.is_none())
+    }
 }
 
 impl Observer {
@@ -107,12 +124,18 @@ impl Observer {
     /// Notes the regions to which the node is connected, and its own. Call this only while no peer has a later epoch.
     ///
     /// A home region that was started on old disks cannot know that by itself. A change that it made would reuse an epoch, and split the
-    /// cluster. So it takes no step before most regions have had the chance to show it a later revision.
+    /// cluster. So it takes no step before most regions have had the chance to show it a later revision. After a mere restart,
+    /// those of the last process [still count](super::MetRegions).
     pub fn on_regions(&mut self, regions: impl IntoIterator<Item = RegionId>) {
         self.met_regions.extend(regions);
     }
 
-    /// Whether the node has met most regions since its start.
+    /// The regions that [`Self::on_regions`] has noted.
+    pub fn met_regions(&self) -> &BTreeSet<RegionId> {
+        &self.met_regions
+    }
+
+    /// Whether the node has met most regions.
     pub fn has_met_regions(&self, topology: &Topology) -> bool {
         let regions = topology.regions.iter();
         let met = regions.filter(|it| self.met_regions.contains(&it.id));
@@ -129,6 +152,7 @@ impl Observer {
         Testimony {
             epoch,
             contacts: self.contacts.clone().into_iter().collect(),
+            silent: Some(view.silent.clone()),
             groups: view.groups.clone().into_iter().collect(),
             votes: view.votes.clone().into_iter().collect(),
             has_met_regions: self.has_met_regions(topology),

@@ -105,37 +105,61 @@ impl Revision {
     /// The next revision, after a step that a [`Census`](super::Census) of this one has decided.
     ///
     /// # Errors
-    /// The topology lacks the node.
+    /// The topology lacks the node, or there is no growth to abort.
     pub fn heal(&self, step: Step, at_ms: u64) -> Result<Self, ChangeError> {
         let topology = Topology::parse("topology", &self.text)?;
-        let name = &topology.node(step.node()).ok_or(ChangeError::Same)?.name;
-
-        let mut record = self.record(name);
-        let what = match step {
-            Step::PutOut(_) => {
-                let was_in_for = Duration::from_millis(at_ms.saturating_sub(record.since_ms));
-                if was_in_for >= FORGIVEN_AFTER {
-                    record.times_out = 0;
-                }
-
-                record.is_out = true;
-                record.times_out = record.times_out.saturating_add(1);
-                format!("put node {name} out")
-            }
-            Step::TakeIn(_) => {
-                record.is_out = false;
-                format!("take node {name} back in")
-            }
+        let name = |node: NodeId| {
+            let known = topology.node(node).ok_or(ChangeError::Same);
+            known.map(|it| it.name.as_str())
         };
-        record.since_ms = at_ms;
-
         let entry = ChangeEntry {
-            epoch: 0,
             at_ms,
             by: HEALING_AUTHOR.to_owned(),
-            changes: vec![what],
+            ..ChangeEntry::default()
         };
-        Ok(self.with_record(name, record, entry))
+
+        let mut next = self.clone();
+        let changes = match step {
+            Step::AbortGrowth(dead) => {
+                let growth = self.growth.as_ref().ok_or(ChangeError::Same)?;
+                let why = format!(
+                    "node {} is down, and its replicas must be replaced",
+                    name(dead)?
+                );
+                return self.abort_growth(growth.began, &why, entry);
+            }
+            Step::PutOut(dead) => vec![next.put_out(name(dead)?, at_ms)],
+            Step::Exchange(returned, dead) => vec![
+                next.take_in(name(returned)?, at_ms),
+                next.put_out(name(dead)?, at_ms),
+            ],
+            Step::TakeIn(returned) => vec![next.take_in(name(returned)?, at_ms)],
+        };
+
+        next.epoch += 1;
+        Ok(next.with_entry(ChangeEntry { changes, ..entry }))
+    }
+
+    /// Returns the line for the history.
+    fn put_out(&mut self, name: &str, at_ms: u64) -> String {
+        let record = self.healing.entry(name.to_owned()).or_default();
+        let was_in_for = Duration::from_millis(at_ms.saturating_sub(record.since_ms));
+        if was_in_for >= FORGIVEN_AFTER {
+            record.times_out = 0;
+        }
+
+        record.is_out = true;
+        record.since_ms = at_ms;
+        record.times_out = record.times_out.saturating_add(1);
+        format!("put node {name} out")
+    }
+
+    /// Returns the line for the history.
+    fn take_in(&mut self, name: &str, at_ms: u64) -> String {
+        let record = self.healing.entry(name.to_owned()).or_default();
+        record.is_out = false;
+        record.since_ms = at_ms;
+        format!("take node {name} back in")
     }
 
     /// The next revision, in which a node stays in or out, as it is, for this time from now on.

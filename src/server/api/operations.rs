@@ -1,15 +1,16 @@
 //! The path of an operation to the node and back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use sterna_core::growth::WAIT_MAX;
 use sterna_core::{
     Collection, Consistency, Data, Duration, Feature, Listed, Operation, Outcome, ReadWhat,
-    RegionId, Session, Unavailable, Written,
+    RegionId, Session, Time, Unavailable, Written,
 };
 use sterna_net::AdminCertificate;
+use sterna_placement::healing::StopQueue;
 use sterna_placement::{Keyspace, Topology};
 use tokio::time::Instant;
 
@@ -55,6 +56,7 @@ pub(crate) struct Api<N> {
     pub(crate) slow_log: Arc<OnceLock<Arc<dyn SlowCommands<N>>>>,
     pub(super) script_caches: Arc<ScriptCaches>,
     pub(super) table_caches: Arc<TableCaches>,
+    stop_queue: Arc<Mutex<StopQueue>>,
     started: Instant,
 }
 
@@ -83,6 +85,7 @@ impl<N: NodeHandle> Api<N> {
             slow_log: Arc::default(),
             script_caches: Arc::default(),
             table_caches: Arc::default(),
+            stop_queue: Arc::default(),
             started: Instant::now(),
         })
     }
@@ -222,6 +225,18 @@ impl<N: NodeHandle> Api<N> {
 
     pub(crate) fn uptime(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    /// The time on a monotonic clock.
+    pub(crate) fn time(&self) -> Time {
+        Time(0).after(self.uptime())
+    }
+
+    /// This node's place among those that want to stop.
+    pub(crate) fn stop_queue(&self) -> MutexGuard<'_, StopQueue> {
+        self.stop_queue
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The metrics as Prometheus text.

@@ -112,6 +112,23 @@ impl<'a> Cluster<'a> {
 
     /// Whether most voters of each partition are up. Those are not the nodes of the placement while a substitute is still copying.
     fn has_majorities(&self, region: &Region) -> bool {
+        let out = region
+            .nodes
+            .iter()
+            .filter(|it| self.topology.out.contains(&it.id));
+        let mut stuck = out.flat_map(|it| self.census.groups_without_majority(it.id));
+
+        // No node that answers is a voter of such a group. Its only replicas are on nodes that are out.
+        let has_no_voter = |id: &GroupId| {
+            let group = self.census.groups().get(id);
+            id.0 == region.id
+                && id.1.keyspace != METADATA
+                && group.is_some_and(|it| it.claims.is_empty())
+        };
+        if stuck.any(has_no_voter) {
+            return false;
+        }
+
         let groups = self.census.groups().iter();
         let mut own = groups.filter(|((of, it), _)| *of == region.id && it.keyspace != METADATA);
 

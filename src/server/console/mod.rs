@@ -75,7 +75,7 @@ pub(crate) struct Console<N> {
 struct State {
     recorder: Recorder,
     survey: Mutex<Survey>,
-    last_refusal: healing::LastRefusal,
+    stop_callers: healing::StopCallers,
     keyspace_survey: Mutex<KeyspaceSurvey>,
     purge: purge::Board,
 }

@@ -251,7 +251,7 @@ impl Report {
             slowdown,
             catching_up,
             large_partitions,
-            testimony: api.node.testimony(),
+            testimony: testimony(api),
             expiring_tokens: api.expiring_tokens(),
             apart_from: others.map(|member| member.node).collect(),
             strong_leading: strong_leading
@@ -263,6 +263,14 @@ impl Report {
     pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
         self.regions.iter().find(|known| known.region == region)
     }
+}
+
+fn testimony<N: NodeHandle>(api: &Api<N>) -> Option<Testimony> {
+    let stop_tickets = api.stop_queue().tickets(api.time());
+    Some(Testimony {
+        stop_tickets,
+        ..api.node.testimony()?
+    })
 }
 
 fn contended_keys(view: &View, contention: &[RecentContention]) -> Vec<(KeyspaceId, Harm, Blob)> {

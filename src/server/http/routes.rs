@@ -441,7 +441,7 @@ impl Route {
             Endpoint::Health => Ok(status::health()),
             Endpoint::Ready => Ok(status::ready(api)),
             Endpoint::Serving => Ok(status::serving(api)),
-            Endpoint::MayStop => nodes::may_stop(http, caller, uri).await,
+            Endpoint::MayStop => nodes::may_stop(http, uri).await,
             Endpoint::Status => Ok(status::status(api, &visible())),
             Endpoint::Access => {
                 refuse_foreign(caller)?;

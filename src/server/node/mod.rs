@@ -20,6 +20,7 @@ mod inquiry;
 mod json_file;
 mod latency;
 mod membership;
+mod met_regions;
 mod metadata;
 mod migrate;
 mod observer;

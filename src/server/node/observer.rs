@@ -58,7 +58,7 @@ impl Handle {
         }
     }
 
-    fn observer(&self) -> MutexGuard<'_, Observer> {
+    pub(super) fn observer(&self) -> MutexGuard<'_, Observer> {
         let observer = self.shared.observer.lock();
         observer.unwrap_or_else(PoisonError::into_inner)
     }

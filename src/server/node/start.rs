@@ -387,6 +387,8 @@ impl RunningNode {
             let warning = Some(sterna_wire::status::EXPORT_ONLY.to_owned());
             handle.shared.set_warning("export_only", warning);
         } else {
+            let noted = super::met_regions::run(handle.clone(), data.clone(), tasks.stopping());
+            tasks.spawn(noted);
             let watched = watch::watch(handle.clone(), data, layouts, tasks.stopping());
             tasks.spawn(watched);
             tasks.spawn(super::force::run(handle.clone(), tasks.stopping()));

@@ -1,6 +1,8 @@
 //! Self-healing, holds, and the question whether a node may stop.
 
 mod night;
+mod obstacles;
+mod stops;
 
 use serde_json::{Value, json};
 
@@ -105,7 +107,7 @@ async fn beside_a_dead_node_no_other_may_stop() {
     .await;
 
     cluster.start("us-3");
-    assert_eq!(cluster.http("us-2", "GET /stopz?wait=1m", "").status, 200);
+    cluster.succeed("us-1", "node may-stop us-2 --wait 1m");
 
     // Waiting does not help a partition with one replica.
     cluster.write("next.toml", cluster.read("topology.toml") + single);

@@ -25,14 +25,8 @@ pub struct Voter {
 impl GroupView {
     /// How many more working voters the group has than its majority. It is negative if the group cannot commit.
     pub fn spare(&self) -> i32 {
-        self.spare_without(None)
-    }
-
-    /// What [`Self::spare`] would be if a node stopped.
-    pub fn spare_without(&self, stopped: Option<NodeId>) -> i32 {
         let spare = |voters: &Vec<Voter>| {
-            let others = voters.iter().filter(|it| Some(it.node) != stopped);
-            let working = others.filter(|it| it.is_working);
+            let working = voters.iter().filter(|it| it.is_working);
             signed(working.count()) - signed(voters.len() / 2 + 1)
         };
         self.voters.iter().map(spare).min().unwrap_or(-1)
@@ -101,14 +95,5 @@ mod tests {
             assert_eq!(group(lists).spare(), spare, "{lists}");
             assert_eq!(group(lists).has_lost_last_spare(), has_lost_it, "{lists}");
         }
-    }
-
-    #[test]
-    fn only_a_working_voter_is_missed() {
-        let moving = group("abd abC");
-
-        assert_eq!(moving.spare_without(Some(node('a'))), -1);
-        assert_eq!(moving.spare_without(Some(node('c'))), 0);
-        assert_eq!(moving.spare_without(Some(node('d'))), 0);
     }
 }

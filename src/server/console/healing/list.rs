@@ -3,22 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{Duration, KeyspaceId, NodeId, RegionId};
+use sterna_core::{KeyspaceId, NodeId, RegionId};
 use sterna_placement::NodeDescriptor;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep_until};
 
-use crate::api::{Caller, NodeHandle};
+use crate::api::NodeHandle;
 use crate::console::cluster::Cluster;
 use crate::console::{Console, Visible, survey};
 
+use super::Refusal;
 use super::wording::{outlook, region_warnings, why_not_stop};
-
-/// This node asks at most so often whether it may stop, however many callers want to know. They need no credentials.
-const ASK_EVERY: Duration = Duration::from_millis(500);
-
-/// When this node last began to ask whether it may stop, and the answer.
-pub(in crate::console) type LastRefusal = Mutex<Option<(Instant, Option<Refusal>)>>;
 
 /// `GET /v1/nodes`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,7 +48,7 @@ pub struct NodeHealth {
     pub replicas: usize,
     /// What the cluster does about it, if it is down or out.
     pub outlook: Option<String>,
-    /// Whether all partitions have a majority without it.
+    /// Whether all partitions go on without it.
     pub may_stop: bool,
     /// Whether it would be allowed to stop if partitions with fewer than three replicas did not count.
     pub may_stop_but_for_unreplicated: bool,
@@ -82,15 +75,6 @@ pub struct Spares {
     pub without_spare: usize,
 }
 
-/// Why a node may not stop. It names nothing, because anybody may ask.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refusal {
-    /// So many partitions would have no majority, because other replicas do not work.
-    NoSpare(usize),
-    /// So many partitions have fewer than three replicas. Waiting does not change that.
-    Unreplicated(usize),
-}
-
 pub(crate) async fn node_list<N: NodeHandle>(
     console: &Console<N>,
     visible: &Visible<'_>,
@@ -107,53 +91,6 @@ pub(crate) async fn node_list<N: NodeHandle>(
     }
 }
 
-/// Why this node may not stop. Waits up to `wait` until it may.
-pub(crate) async fn refusal_to_stop<N: NodeHandle>(
-    console: &Console<N>,
-    caller: &Caller,
-    wait: Duration,
-) -> Option<Refusal> {
-    let until = Instant::now() + wait;
-    let mut console = console.with_api(console.api.clone());
-    loop {
-        let found = fresh_refusal(&console, caller).await;
-        if !matches!(found, Some(Refusal::NoSpare(_))) || Instant::now() >= until {
-            return found;
-        }
-        console = console.refreshed().unwrap_or(console);
-    }
-}
-
-/// The answer of a survey that has begun after this call.
-async fn fresh_refusal<N: NodeHandle>(console: &Console<N>, caller: &Caller) -> Option<Refusal> {
-    let called = Instant::now();
-    let mut last = console.state.last_refusal.lock().await;
-    match *last {
-        Some((began, found)) if began > called => return found,
-        Some((began, _)) => sleep_until(began + ASK_EVERY).await,
-        None => {}
-    }
-
-    let began = Instant::now();
-    let survey = survey::fresh(console).await;
-    let visible = Visible::new(&console.api.topology, caller);
-    let cluster = Cluster::new(console, &survey, &visible);
-    let found = refusal(&cluster, cluster.me);
-    *last = Some((began, found));
-    found
-}
-
-fn refusal(cluster: &Cluster<'_>, node: NodeId) -> Option<Refusal> {
-    let groups = cluster.census.groups_that_need(node);
-    let (few, others): (Vec<_>, Vec<_>) = groups.partition(|(_, it)| it.is_unreplicated());
-
-    match (others.len(), few.len()) {
-        (0, 0) => None,
-        (0, count) => Some(Refusal::Unreplicated(count)),
-        (count, _) => Some(Refusal::NoSpare(count)),
-    }
-}
-
 pub(in crate::console) fn node_health(cluster: &Cluster<'_>, node: &NodeDescriptor) -> NodeHealth {
     let Cluster {
         census,
@@ -164,7 +101,7 @@ pub(in crate::console) fn node_health(cluster: &Cluster<'_>, node: &NodeDescript
     let region = topology.region_of(node.id);
     let held_for = cluster.revision.record(&node.name).held_for(survey.at_ms);
     let groups = census.groups().values();
-    let refusal = refusal(cluster, node.id);
+    let refusal = Refusal::of(census.groups_that_need(node.id));
 
     NodeHealth {
         name: node.name.clone(),
@@ -177,7 +114,7 @@ pub(in crate::console) fn node_health(cluster: &Cluster<'_>, node: &NodeDescript
         replicas: groups.filter(|it| it.view.has_voter(node.id)).count(),
         outlook: outlook(cluster, node),
         may_stop: refusal.is_none(),
-        may_stop_but_for_unreplicated: !matches!(refusal, Some(Refusal::NoSpare(_))),
+        may_stop_but_for_unreplicated: matches!(refusal, None | Some(Refusal::Unreplicated(_))),
         why_not: refusal.map(|it| why_not_stop(cluster, node, it)),
         waits_for: silent_partners(cluster, node.id),
     }
@@ -186,8 +123,8 @@ pub(in crate::console) fn node_health(cluster: &Cluster<'_>, node: &NodeDescript
 /// The silent nodes that have replicas of the groups which need `node`.
 fn silent_partners(cluster: &Cluster<'_>, node: NodeId) -> Vec<String> {
     let groups = cluster.census.groups_that_need(node);
-    let replicated = groups.filter(|(_, it)| !it.is_unreplicated());
-    let failed = replicated.flat_map(|(_, it)| it.view.failed());
+    let replicated = groups.filter(|(_, it, _)| !it.is_unreplicated());
+    let failed = replicated.flat_map(|(_, it, _)| it.view.failed());
 
     let silent = failed.filter(|it| *it != node && cluster.survey.is_silent(*it));
     let names = silent.filter_map(|it| Some(cluster.topology.node(it)?.name.clone()));

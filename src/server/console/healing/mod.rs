@@ -1,6 +1,7 @@
 //! Carries out the decisions of [`sterna_placement::healing`], and shows them. It is here because it needs the survey of all nodes.
 
 mod list;
+mod stop;
 mod wording;
 
 use std::convert::Infallible;
@@ -16,9 +17,11 @@ use crate::node::MetadataChange;
 
 use super::{Console, survey};
 
-pub(super) use list::{LastRefusal, node_health, spares};
+pub(crate) use list::node_list;
 pub use list::{NodeHealth, NodeList, Spares};
-pub(crate) use list::{Refusal, node_list, refusal_to_stop};
+pub(super) use list::{node_health, spares};
+pub(super) use stop::StopCallers;
+pub(crate) use stop::{Refusal, refusal_to_stop};
 #[cfg(test)]
 pub(super) use wording::region_warnings;
 pub(super) use wording::{outlook, stranded_keyspaces};
@@ -60,16 +63,20 @@ async fn take_step<N: NodeHandle>(console: &Console<N>, revision: Arc<Revision>)
         return;
     };
 
-    let name = api
-        .topology
-        .node(step.node())
-        .map_or("?", |it| it.name.as_str());
+    let name_of = |node| api.topology.node(node).map_or("?", |it| it.name.as_str());
+    let name = name_of(step.node());
     let change = MetadataChange::Heal(epoch, step);
     let changed = api
         .node
         .change_metadata(change, HEALING_AUTHOR.to_owned(), false);
     match (changed.await, step) {
+        (Ok(_), Step::AbortGrowth(_)) => {
+            tracing::warn!("the growth of a keyspace is aborted, because node {name} is down");
+        }
         (Ok(_), Step::PutOut(_)) => tracing::warn!("node {name} is out: others get its replicas"),
+        (Ok(_), Step::Exchange(_, dead)) => {
+            tracing::warn!("node {} is out, and {name} is back in", name_of(dead));
+        }
         (Ok(_), Step::TakeIn(_)) => tracing::info!("node {name} is back in, and gets its replicas"),
         (Err(error), _) => tracing::info!(%error, "cannot move the replicas of node {name} yet"),
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use indicatif::HumanDuration;
+use sterna_core::node::DiskSpace;
 use sterna_core::{NodeId, RegionId};
-use sterna_placement::healing::{Obstacle, Step};
+use sterna_placement::healing::{Group, GroupId, Need, Obstacle, Step};
 use sterna_placement::{NodeDescriptor, Region};
 
 use crate::console::cluster::Cluster;
@@ -20,12 +21,30 @@ pub(in crate::console) fn outlook(cluster: &Cluster<'_>, node: &NodeDescriptor) 
 
     let plan = cluster.census.plan(node, cluster.survey.at_ms)?;
     let next = match plan {
+        Ok(Step::AbortGrowth(dead)) => format!(
+            "The growth of a keyspace is aborted now, so that the replicas of {} can be replaced.",
+            names(cluster, [dead])
+        ),
         Ok(Step::PutOut(_)) => "It goes out now, and other nodes get its replicas.".to_owned(),
+        Ok(Step::Exchange(_, dead)) => {
+            format!(
+                "It comes back in now, and {} goes out.",
+                names(cluster, [dead])
+            )
+        }
         Ok(Step::TakeIn(_)) => "It comes back in now.".to_owned(),
         Err(obstacle) => describe(cluster, node, obstacle, is_out),
     };
     if !is_out {
         return Some(next);
+    }
+
+    let stuck = Vec::from_iter(cluster.census.groups_without_majority(node.id));
+    if !stuck.is_empty() {
+        return Some(format!(
+            "It is out, but may still be needed for {}: without a majority, replicas cannot be replaced. {next}",
+            partitions(cluster, &stuck)
+        ));
     }
 
     let groups = cluster.census.groups().values();
@@ -83,6 +102,10 @@ fn describe(
             "{stays}, because {} has no majority: start the nodes that are down.",
             cluster.topology.partition_name(partition)
         ),
+        Obstacle::NoSpare(group) => format!(
+            "It has returned, and comes back in when {} has a spare replica again: start the nodes that are down.",
+            partitions(cluster, &[&group])
+        ),
         Obstacle::Replacing(other) => format!(
             "It goes out when the replicas of {} are replaced.",
             names(cluster, [other])
@@ -118,7 +141,8 @@ fn describe(
             format!("{stays} while region {home}, which decides about changes, does not answer.")
         }
         Obstacle::HomeIsAlone => format!(
-            "{stays} until region {home}, which decides about changes, has reached another region: its disks might be outdated."
+            "{stays} until region {home}, which decides about changes, has reached another region: it was down for long, or its \
+             disks are copies, so its topology might be outdated."
         ),
     }
 }
@@ -128,31 +152,53 @@ pub(super) fn why_not_stop(
     node: &NodeDescriptor,
     refusal: Refusal,
 ) -> String {
-    let name = &node.name;
-    let is_unreplicated = matches!(refusal, Refusal::Unreplicated(_));
-    let groups = cluster.census.groups_that_need(node.id);
-    let groups = Vec::from_iter(groups.filter(|(_, it)| it.is_unreplicated() == is_unreplicated));
-
-    let keyspaces = BTreeSet::from_iter(groups.iter().map(|((_, partition), _)| {
-        if cluster.visible.has_keyspace(partition.keyspace) {
-            cluster.topology.keyspace_name(partition.keyspace)
-        } else {
-            "other keyspaces"
-        }
-    }));
-    let keyspaces = Vec::from_iter(keyspaces).join(", ");
-    let partitions = match groups.len() {
-        1 => format!("a partition of {keyspaces}"),
-        count => format!("{count} partitions of {keyspaces}"),
+    let (name, census) = (&node.name, &cluster.census);
+    let need = match refusal {
+        Refusal::Needed(need, _) => Some(need),
+        Refusal::Queued => Some(Need::OtherStop),
+        Refusal::Unreplicated(_) => None,
     };
-    if is_unreplicated {
-        return format!(
-            "Without {name}, {partitions} would stop, for lack of a third replica. Waiting does not change that."
-        );
-    }
 
+    let needs = census.groups_that_need(node.id);
+    let needs = needs.filter(|(_, group, it)| need == (!group.is_unreplicated()).then_some(*it));
+    let (ids, groups): (Vec<_>, Vec<_>) = needs.map(|(id, group, _)| (id, group)).unzip();
+    let partitions = partitions(cluster, &ids);
+
+    let working = groups.iter().flat_map(|it| it.working_voters());
+    let others = BTreeSet::from_iter(working.filter(|it| *it != node.id));
+    let those = |is_cause: &dyn Fn(NodeId) -> bool| {
+        names(cluster, others.iter().copied().filter(|it| is_cause(*it)))
+    };
+
+    match need {
+        None => format!(
+            "Without {name}, {partitions} would stop, for lack of a third replica. Waiting does not change that."
+        ),
+        Some(Need::Majority) => format!(
+            "Without {name}, {partitions} would have no majority. {}",
+            why_no_majority(cluster, node, &groups)
+        ),
+        Some(Need::Links) => format!(
+            "Without {name}, {partitions} would have no majority, because other nodes cannot reach each other. Check the network of {}.",
+            those(&|one| others.iter().any(|it| !census.are_linked(one, *it)))
+        ),
+        Some(Need::Space) => format!(
+            "Without {name}, {partitions} would refuse writes, because other disks are below `disk_low_bytes`. Free some space on {}.",
+            those(&|it| census.disk_space(it) > DiskSpace::Enough)
+        ),
+        Some(Need::OtherStop) => {
+            let stopping = census.about_to_stop();
+            format!(
+                "Without {name}, {partitions} would fail, because another node was just told that it may stop: {}.",
+                those(&|it| stopping.contains(&it))
+            )
+        }
+    }
+}
+
+fn why_no_majority(cluster: &Cluster<'_>, node: &NodeDescriptor, groups: &[&Group]) -> String {
     // Without a leader, no replica works. Then only those on silent nodes are the cause.
-    let failed = groups.iter().flat_map(|(_, group)| {
+    let failed = groups.iter().flat_map(|group| {
         let is_cause = |it: &NodeId| group.leader.is_some() || cluster.survey.is_silent(*it);
         group.view.failed().filter(is_cause)
     });
@@ -160,20 +206,47 @@ pub(super) fn why_not_stop(
         .filter(|it| *it != node.id)
         .partition(|it| cluster.survey.is_silent(*it));
 
-    let mut sentences = vec![format!(
-        "Without {name}, {partitions} would have no majority."
-    )];
+    let leaders = BTreeSet::from_iter(groups.iter().filter_map(|it| it.leader));
+    let is_cut_off = |it: &NodeId| {
+        leaders
+            .iter()
+            .any(|leader| !cluster.census.are_linked(*it, *leader))
+    };
+    let (cut_off, behind): (Vec<_>, Vec<_>) = behind.into_iter().partition(is_cut_off);
+
+    let mut sentences = Vec::new();
     if !down.is_empty() {
         sentences.push(format!("No answer from {}.", names(cluster, down)));
+    }
+    if !cut_off.is_empty() {
+        let cut_off = names(cluster, cut_off);
+        sentences.push(format!("Not connected to a leader: {cut_off}."));
     }
     if !behind.is_empty() {
         let behind = names(cluster, behind);
         sentences.push(format!("Starting, stopping or catching up: {behind}."));
     }
-    if sentences.len() == 1 {
+    if sentences.is_empty() {
         sentences.push("Replicas are moving, or electing a leader.".to_owned());
     }
     sentences.join(" ")
+}
+
+/// Counts the partitions of these groups, and names the keyspaces that the caller may see.
+fn partitions(cluster: &Cluster<'_>, groups: &[&GroupId]) -> String {
+    let keyspaces = BTreeSet::from_iter(groups.iter().map(|(_, partition)| {
+        if cluster.visible.has_keyspace(partition.keyspace) {
+            cluster.topology.keyspace_name(partition.keyspace)
+        } else {
+            "other keyspaces"
+        }
+    }));
+    let keyspaces = Vec::from_iter(keyspaces).join(", ");
+
+    match groups.len() {
+        1 => format!("a partition of {keyspaces}"),
+        count => format!("{count} partitions of {keyspaces}"),
+    }
 }
 
 /// A warning for each region in which no node answers.

@@ -5,6 +5,7 @@ use axum::http::Uri;
 use axum::response::Response;
 use serde::Deserialize;
 use sterna_core::Duration;
+use sterna_placement::healing::Need;
 use sterna_placement::units;
 
 use super::status::{plain, unavailable};
@@ -36,19 +37,21 @@ struct StopQuery {
     wait: Duration,
 }
 
-/// Answers 200 if all partitions have a majority without this node, otherwise 503.
+/// Answers 200 if all partitions go on without this node and no other one has asked first, otherwise 503.
 pub(crate) async fn may_stop<N: NodeHandle>(
     http: &HttpApi<N>,
-    caller: &Caller,
     uri: &Uri,
 ) -> Result<Response, Problem> {
     let StopQuery { delay, wait } = parse_query(uri)?;
     tokio::time::sleep(delay).await;
 
-    let why = match refusal_to_stop(&http.console, caller, wait).await {
+    let why = match refusal_to_stop(&http.console, wait).await {
         None => return Ok(plain("may stop\n")),
-        Some(Refusal::NoSpare(1)) => "1 partition would have no majority".to_owned(),
-        Some(Refusal::NoSpare(count)) => format!("{count} partitions would have no majority"),
+        Some(Refusal::Queued) => {
+            "another node has asked first, and may be about to stop".to_owned()
+        }
+        Some(Refusal::Needed(need, 1)) => format!("1 partition {}", consequence(need)),
+        Some(Refusal::Needed(need, count)) => format!("{count} partitions {}", consequence(need)),
         Some(Refusal::Unreplicated(1)) => "1 partition has fewer than three replicas".to_owned(),
         Some(Refusal::Unreplicated(count)) => {
             format!("{count} partitions have fewer than three replicas")
@@ -57,6 +60,14 @@ pub(crate) async fn may_stop<N: NodeHandle>(
     Ok(unavailable(format!(
         "may not stop: {why}. See `sterna node list`\n"
     )))
+}
+
+fn consequence(need: Need) -> &'static str {
+    match need {
+        Need::Majority | Need::OtherStop => "would have no majority",
+        Need::Links => "would have no majority, because other nodes cannot reach each other",
+        Need::Space => "would refuse writes, because other nodes lack disk space",
+    }
 }
 
 fn parse_query(uri: &Uri) -> Result<StopQuery, Problem> {

@@ -171,7 +171,11 @@ impl Cluster {
             Step::TakeIn(_) if now - awake_since + slack < probation => {
                 Err(format!("{name} comes in before its probation has ended"))
             }
-            Step::PutOut(_) | Step::TakeIn(_) => Ok(()),
+            Step::Exchange(returned, dead) => {
+                self.check_step(known, Step::TakeIn(returned))?;
+                self.check_step(known, Step::PutOut(dead))
+            }
+            Step::AbortGrowth(_) | Step::PutOut(_) | Step::TakeIn(_) => Ok(()),
         }
     }
 
@@ -239,6 +243,7 @@ impl Cluster {
                     | Obstacle::Joining
                     | Obstacle::StillDown
                     | Obstacle::Probation(_)
+                    | Obstacle::NoSpare(_)
                     // Nodes that are being added, and do not run, can be half of a region. A new keyspace may wait for them, too.
                     | Obstacle::NoWitnesses))
             );

@@ -27,7 +27,7 @@ pub(crate) const MUTANTS: Mutants = Mutants {
         rule(
             "a home that may have old disks takes no step",
             "healing/decide.rs",
-            "if !decider.has_met_regions {",
+            "if !is_current {",
             "if false {",
         ),
         rule(
@@ -50,9 +50,9 @@ pub(crate) const MUTANTS: Mutants = Mutants {
         ),
         rule(
             "a node may stop only if its groups have a spare replica",
-            "healing/census.rs",
-            "group.view.spare_without(Some(node)) < 0",
-            "group.view.spare_without(Some(node)) < -1",
+            "healing/stop.rs",
+            "rest.retain(|it| *it != node);",
+            "",
         ),
     ],
 };

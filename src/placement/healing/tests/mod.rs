@@ -1,5 +1,8 @@
 //! The rules, on made-up testimonies. The cluster simulator runs them with real nodes.
 
+mod steps;
+mod stop;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -45,7 +48,11 @@ struct Cluster {
 
 impl Cluster {
     fn new(nodes: &[&str], down: &[&str]) -> Self {
-        let revision = Revision::first("topology", &text(nodes)).unwrap();
+        Self::with_text(&text(nodes), down)
+    }
+
+    fn with_text(text: &str, down: &[&str]) -> Self {
+        let revision = Revision::first("topology", text).unwrap();
         Self {
             placed: revision.clone(),
             revision,
@@ -231,8 +238,12 @@ fn nothing_moves_that_would_cost_a_zone_or_a_copy() {
 }
 
 #[test]
-fn nothing_moves_while_a_partition_of_the_node_has_no_majority() {
-    let plan = Cluster::new(SIX, &["a1", "b1"]).plan("a1");
+fn a_node_stays_in_while_none_of_its_partitions_has_a_majority() {
+    let plan = Cluster::new(SIX, &["a1"]).plan_with("a1", |all| {
+        for groups in all.values_mut().map(|it| &mut it.groups) {
+            groups.retain(|(_, it)| !it.has_voter(id("a1")));
+        }
+    });
     assert!(
         matches!(plan, Some(Err(Obstacle::NoMajority(_)))),
         "{plan:?}"
@@ -382,8 +393,10 @@ fn with_self_healing_turned_off_a_node_stays_out_until_it_returns() {
     cluster.apply(&text(SIX).replace("out_after_s = '10m'", ""));
     assert_eq!(cluster.plan("a1"), Some(Err(Obstacle::StillDown)));
 
-    cluster.down = vec![id("b1")];
+    cluster.down.clear();
     assert_eq!(cluster.plan("a1"), Some(Ok(Step::TakeIn(id("a1")))));
+
+    cluster.down = vec![id("b1")];
     assert_eq!(cluster.plan("b1"), Some(Err(Obstacle::Off)));
 }
 
