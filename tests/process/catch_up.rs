@@ -1,12 +1,12 @@
-//! A node that was away fetches what it has missed, and the copy for a new disk survives a pause.
+//! A node that was away fetches what it has missed, and a copy survives a pause, also one for lack of disk space.
 
 use std::time::Duration;
 
 use rustix::process::Signal;
 
 use crate::harness::{
-    ProcessCluster, REDIS_KEYSPACE, assert_has, printed_by, seeded_rng, send_signal, topology_with,
-    until, with_ports,
+    ProcessCluster, REDIS_KEYSPACE, assert_has, node_entry, printed_by, seeded_rng, send_signal,
+    topology_with, until, with_ports,
 };
 
 const COPY_BEGINS: &str = "fetches a snapshot";
@@ -114,6 +114,35 @@ async fn a_copy_is_shown_and_goes_on_after_a_pause() {
     let received = received_bytes(&cluster);
     println!("{received} bytes were received");
     assert!(received < 33e6, "{received}");
+    cluster.retry("us-1", "verify").await;
+}
+
+#[tokio::test]
+async fn copies_to_a_low_disk_are_shown_as_paused_and_go_on_by_themselves() {
+    const PAUSED: &str = "Node us-4 has paused the cop";
+
+    let text = topology_with("low", &[("us", 3)], "", "");
+    let mut cluster = ProcessCluster::launch_dev(&text).await;
+    cluster.succeed("us-1", "put k v");
+
+    let roomy = text.replace("[[keyspace]]", &(node_entry("us", 4) + "[[keyspace]]"));
+    let low = roomy.replace("[limits]", "[limits]\ndisk_low_bytes = \"1000TB\"");
+    cluster.write("roomy.toml", roomy);
+    cluster.write("low.toml", low);
+
+    let apply = cluster.command("us-1", "topology apply low.toml");
+    cluster.spawn("apply", apply);
+    cluster.wait_for_log("apply", PAUSED).await;
+    cluster.kill(&["apply"]);
+
+    for line in ["status", "topology status"] {
+        until(&format!("`{line}` shows the pause"), async || {
+            printed_by(&cluster.run("us-2", line)).contains(PAUSED)
+        })
+        .await;
+    }
+
+    cluster.succeed("us-1", "topology apply roomy.toml");
     cluster.retry("us-1", "verify").await;
 }
 

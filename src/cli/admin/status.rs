@@ -224,7 +224,7 @@ impl Overview {
 
     /// The findings that the status of one node does not show.
     fn warnings(&self) -> impl Iterator<Item = String> {
-        const KINDS: [&str; 18] = [
+        const KINDS: [&str; 19] = [
             "keyspace_full",
             "keyspace_nearly_full",
             "requests_fail",
@@ -235,6 +235,7 @@ impl Overview {
             "writes_slowed",
             "replica_behind",
             "replica_stuck",
+            "copy_paused",
             "partition_large",
             "link_outrun",
             "replication_stalled",

@@ -22,10 +22,13 @@ use tokio::time::Instant;
 use super::force;
 use super::lost::lost;
 use super::outdated::{NEEDS_FOUNDED_MAX, with_epoch, with_founded};
+use super::paused::paused_copies;
 use super::plan::Plan;
 use crate::cli::admin::unconfirmed::check_confinement;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a waiting command asks whether copies are paused. The answer needs a report from each node.
+const PAUSES_INTERVAL: Duration = Duration::from_secs(3);
 /// How long to retry if the epoch has advanced but the topology is unchanged.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
@@ -387,6 +390,8 @@ pub(super) async fn wait_until(
 ) -> Result<()> {
     let bar = ProgressBar::new_spinner();
     let mut last_text = String::new();
+    let mut paused = Vec::new();
+    let mut paused_at = Instant::now();
     loop {
         let now = current(client).await?;
         pending.check(&now)?;
@@ -396,7 +401,13 @@ pub(super) async fn wait_until(
             }
             break;
         }
-        let text = progress(&now);
+
+        if paused_at.elapsed() >= PAUSES_INTERVAL {
+            paused = paused_copies(client).await;
+            paused_at = Instant::now();
+        }
+
+        let text = [&[progress(&now)][..], &paused].concat().join("\n");
         if bar.is_hidden() && text != last_text {
             writeln!(out, "{text}")?;
             out.flush()?;
@@ -489,6 +500,9 @@ async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<E
         )?;
     } else {
         writeln!(out, "{}", progress(&now))?;
+        for line in paused_copies(client).await {
+            writeln!(out, "{line}")?;
+        }
         writeln!(
             out,
             "The cluster completes it by itself. `sterna topology abort` goes back to the topology before. If nodes that leave are \

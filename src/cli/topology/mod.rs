@@ -9,6 +9,7 @@ mod idle_nodes;
 pub(super) mod keyspace;
 mod lost;
 mod outdated;
+mod paused;
 pub(super) mod plan;
 mod spread;
 mod undo;

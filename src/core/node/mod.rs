@@ -44,8 +44,8 @@ pub use protocol::{
 };
 pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
 pub use status::{
-    CatchUpStage, CatchUpView, Contention, ContentionView, FlowView, GroupView, Handicap,
-    HandicapReport, Harm, MissingState, RecentClaims, RegionView, RestartCause, Stage,
+    CatchUpStage, CatchUpView, Contention, ContentionView, CopyPause, FlowView, GroupView,
+    Handicap, HandicapReport, Harm, MissingState, RecentClaims, RegionView, RestartCause, Stage,
     StageHistogram, Stages, UnpurgedReplicas, View, Voter, WriteTimes,
 };
 pub use store::{
@@ -242,6 +242,7 @@ impl Node {
                 self.context.disk_space = space;
                 self.transfer_leaderships(clocks.time);
             }
+            Input::Room(bytes) => self.context.room_bytes = bytes,
             Input::Layout(layout) => self.on_layout(clocks, *layout),
             Input::DiskReading(reading) => self.on_disk_reading(clocks.time, reading),
             Input::LogEnd(end) => self.context.log_end = end,
@@ -443,6 +444,7 @@ impl Node {
         });
         let window = self.context.config.regions.merge_window;
         let admission = &mut self.services.admission;
+        let room = &self.services.room;
 
         // Clients wait for each step of a reveal. On a slow disk, further batches would make these steps take several times as long.
         let mut revealing = BTreeSet::new();
@@ -473,10 +475,16 @@ impl Node {
             if is_turn_taken && !has_turn(replica) {
                 return Proposal::Later;
             }
+
+            // The filling of a region is a copy, too. Its sender pauses when enough merges wait here.
+            let is_paused = replica.is_filling()
+                && merge.brings_records()
+                && (self.context.lacks_room_for(partition) || room.is_any_lacking(partition));
+
             let Some(mut leading) = replica.leading() else {
                 return Proposal::Rejected;
             };
-            if leading.awaits_numbering_for(merge) || leading.must_wait(merge) {
+            if is_paused || leading.awaits_numbering_for(merge) || leading.must_wait(merge) {
                 return Proposal::Later;
             }
 
@@ -557,6 +565,7 @@ impl Node {
         self.services.near_copies = copying.count();
         let copy_rate = self.context.config.layout.limits.copy_bytes_per_second;
         self.services.copy_pace.pay(clocks.time, copy_rate);
+        self.count_room(clocks.time);
         self.update_region_version();
         self.delete_removed(clocks);
         self.tick_links(clocks.time);
@@ -572,6 +581,13 @@ impl Node {
         self.count_isolation(clocks.time);
         self.tick_admission(clocks);
         self.expire_and_reroute(clocks);
+    }
+
+    /// Finds out how much disk space the running copies leave for those that are paused.
+    fn count_room(&mut self, now: Time) {
+        let claims = self.replicas.values().map(Replica::claimed_bytes);
+        let unclaimed = claims.fold(self.context.room_bytes, u64::saturating_sub);
+        self.services.room.on_tick(now, unclaimed);
     }
 
     fn on_message(&mut self, clocks: ClockReading, from: NodeId, message: Message) {
@@ -632,7 +648,9 @@ impl Node {
             Message::Colocate => self.services.colocation.on_invitation(clocks.time, from),
             Message::Handicaps(report) => self.handicaps.on_report(clocks.time, from, report),
             Message::Report(report) => self.on_report(from, report),
-            Message::IsMember { partition, disk } => self.on_is_member(from, partition, disk),
+            Message::IsMember { partition, disk } => {
+                self.on_is_member(clocks.time, from, partition, disk);
+            }
             Message::Removed(partition) => {
                 if let Some(replica) = self.replicas.get_mut(&partition) {
                     replica.on_removed(clocks.time);

@@ -141,9 +141,18 @@ impl Command {
         )
     }
 
+    /// Whether it adds records to the store, rather than only changing the state.
+    pub(crate) fn brings_records(&self) -> bool {
+        self.data_bytes() > 0
+    }
+
     /// The approximate encoded size, in bytes.
     pub(crate) fn size_hint(&self) -> usize {
-        64 + match self {
+        64 + self.data_bytes()
+    }
+
+    fn data_bytes(&self) -> usize {
+        match self {
             Self::Write { writes, .. } => {
                 let writes = writes.iter();
                 writes

@@ -442,6 +442,9 @@ impl EventLoop {
             Input::ArchiveBudget(archive_budget(limits, free, archived)),
         );
 
+        let room = free.saturating_sub(limits.disk_low_bytes);
+        self.node.step(now, Input::Room(room));
+
         if topology.growth.is_some() {
             self.state.growing_at = Some(now.time);
         }
@@ -666,6 +669,22 @@ fn log_report(shared: &NodeState, report: &Report) {
             node,
             partition = name_partition(partition),
             "the copy of this replica begins again, because {cause}"
+        ),
+        Report::CopyPaused(partition, Some(pause)) => tracing::warn!(
+            node,
+            partition = name_partition(partition),
+            needed_bytes = pause.needed_bytes,
+            "the copy of this replica is {} for lack of disk space, and goes on when there is room above `disk_low_bytes`",
+            if pause.is_deleted {
+                "deleted"
+            } else {
+                "paused"
+            }
+        ),
+        Report::CopyPaused(partition, None) => tracing::info!(
+            node,
+            partition = name_partition(partition),
+            "the copy of this replica no longer waits for disk space"
         ),
         Report::Replaced(partition, peer) => tracing::info!(
             node,

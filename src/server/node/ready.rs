@@ -49,7 +49,7 @@ impl DiskShortage {
     pub(super) fn of(limits: &Limits, free: u64, has_copy: bool) -> Option<Self> {
         let (name, limit) = match space(limits, free, has_copy) {
             DiskSpace::Enough | DiskSpace::Borrowed => return None,
-            DiskSpace::Low => ("disk_low_bytes", limits.disk_low_bytes),
+            DiskSpace::Low | DiskSpace::Scarce => ("disk_low_bytes", limits.disk_low_bytes),
             DiskSpace::Full => ("disk_full_bytes", limits.disk_full_bytes),
         };
         Some(Self { free, name, limit })
@@ -103,7 +103,9 @@ pub(super) fn space(limits: &Limits, free: u64, has_copy: bool) -> DiskSpace {
         DiskSpace::Full
     } else if free >= limits.disk_low_bytes {
         DiskSpace::Enough
-    } else if has_copy && free >= limits.disk_full_bytes.midpoint(limits.disk_low_bytes) {
+    } else if free < limits.disk_full_bytes.midpoint(limits.disk_low_bytes) {
+        DiskSpace::Scarce
+    } else if has_copy {
         DiskSpace::Borrowed
     } else {
         DiskSpace::Low
@@ -116,13 +118,14 @@ mod tests {
 
     #[test]
     fn a_growth_may_borrow_half_of_the_reserve() {
-        use DiskSpace::{Borrowed, Enough, Full, Low};
+        use DiskSpace::{Borrowed, Enough, Full, Low, Scarce};
 
         for (free_mib, expected) in [
             (1_024, [Enough, Enough]),
             (1_023, [Low, Borrowed]),
             (640, [Low, Borrowed]),
-            (639, [Low, Low]),
+            (639, [Scarce, Scarce]),
+            (256, [Scarce, Scarce]),
             (255, [Full, Full]),
         ] {
             let found = [false, true].map(|it| space(&Limits::default(), free_mib << 20, it));

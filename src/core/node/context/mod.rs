@@ -150,6 +150,8 @@ pub(super) struct Context {
     pub(super) log_end: u64,
     pub(super) deleted: DeletedReplicas,
     pub(super) disk_space: DiskSpace,
+    /// See [`Input::Room`](crate::node::Input::Room).
+    pub(super) room_bytes: u64,
     /// See [`Input::ArchiveBudget`](crate::node::Input::ArchiveBudget).
     pub(super) archive_budget: u64,
     pub(super) disk_meter: DiskMeter,
@@ -178,6 +180,7 @@ impl Context {
             log_end: 0,
             deleted: DeletedReplicas::default(),
             disk_space: DiskSpace::Enough,
+            room_bytes: u64::MAX,
             archive_budget: u64::MAX,
             disk_meter: DiskMeter::default(),
             disk_delays: BTreeMap::new(),
@@ -310,6 +313,11 @@ impl Context {
         } else {
             self.disk_space
         }
+    }
+
+    /// Whether the disk is too low for a copy of a partition. It never is for the metadata, for the same reason.
+    pub(super) fn lacks_room_for(&self, partition: PartitionId) -> bool {
+        self.disk_space > DiskSpace::Enough && partition.keyspace != METADATA
     }
 
     pub(super) fn may_lead(&self) -> bool {

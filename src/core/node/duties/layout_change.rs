@@ -12,7 +12,7 @@ use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::store::Applied;
 use crate::state::Erasure;
-use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError};
+use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError, Time};
 
 impl Node {
     pub(crate) fn on_layout(&mut self, clocks: ClockReading, layout: Layout) {
@@ -143,9 +143,23 @@ impl Node {
         }
     }
 
-    /// Answers a replica that should leave, if this node leads its group.
-    pub(crate) fn on_is_member(&mut self, from: NodeId, partition: PartitionId, disk: DiskId) {
-        let raft = self.replicas.get(&partition).and_then(Replica::raft);
+    /// Answers a replica that should leave or lacks room, if this node leads its group.
+    pub(crate) fn on_is_member(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        partition: PartitionId,
+        disk: DiskId,
+    ) {
+        // A follower notes it, too, because it may lead next.
+        let wanted = self.context.config.layout.members(partition);
+        if wanted.contains(&from) {
+            self.services.room.on_lack(now, partition, from);
+        }
+
+        // The answer lets the replica delete its data, so it needs a leader that has a state.
+        let leader = self.replicas.get(&partition).filter(|it| it.is_leader());
+        let raft = leader.and_then(Replica::raft);
         if raft.is_some_and(|raft| raft.is_removed(replica_id(from, disk))) {
             let removed = Message::Removed(partition);
             self.services.send(from, removed);

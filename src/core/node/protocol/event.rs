@@ -12,7 +12,7 @@ use crate::evaluation::{EvalRound, RoundOutcome};
 use crate::model::codec::CodingError;
 use crate::node::cluster::{ClockDifferences, ColocationChange, DiskReading, Layout};
 use crate::node::link::TransportReport;
-use crate::node::status::RestartCause;
+use crate::node::status::{CopyPause, RestartCause};
 use crate::node::store::{Applied, Query, QueryAnswer, StoreOp, SyncId};
 use crate::request::{Outcome, Request};
 use crate::{KeyspaceId, NodeId, PartitionId, RegionId, SegmentId, Time, Wall};
@@ -74,6 +74,8 @@ pub enum Input {
     ArchiveBudget(u64),
     /// Free disk space has crossed a threshold.
     Disk(DiskSpace),
+    /// So many bytes are free beyond `disk_low_bytes`. It comes with each tick.
+    Room(u64),
     /// The cluster has a new layout.
     Layout(Box<Layout>),
     /// How fast the store works. It comes with each tick.
@@ -98,6 +100,8 @@ pub enum DiskSpace {
     Borrowed,
     /// Only writes that free space are accepted.
     Low,
+    /// The same, but half of the reserve is gone, so unfinished copies are deleted.
+    Scarce,
     /// The node takes no part in consensus until there is space again.
     Full,
 }
@@ -154,6 +158,8 @@ pub enum Report {
     FetchingSnapshot(PartitionId, NodeId),
     /// This replica gives up its snapshot, and fetches another.
     SnapshotRestarted(PartitionId, RestartCause),
+    /// This replica's copy waits for disk space, or no longer does. Reported when that changes, and when the copy is deleted.
+    CopyPaused(PartitionId, Option<CopyPause>),
     /// The disk of a node in this region was replaced. Its new replica is being filled.
     Replaced(PartitionId, NodeId),
     /// The partition had lost its quorum and was recovered from this replica alone.

@@ -61,7 +61,9 @@ pub enum Message {
         /// The last request that the sender has received.
         last: u64,
     },
-    /// The sender should no longer have a replica of this partition. Is it still a member?
+    /// The sender should no longer have a replica of this partition, or has no room for one. Is it still a member?
+    ///
+    /// The receiver tells the two apart by its layout. Releases before 0.7.0 only answer.
     IsMember {
         /// The partition.
         partition: PartitionId,

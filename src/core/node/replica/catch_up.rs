@@ -147,19 +147,24 @@ impl Replica {
 
     /// `None` unless it is behind or copying.
     pub(crate) fn catch_up_view(&self, now: Time, context: &Context) -> Option<CatchUpView> {
+        let pause = self.copy_pause(context);
         let mut view = match (&self.snapshot_fetch, &self.catch_up.gap) {
-            (Some(fetch), _) => {
-                let sender = context.replica_on(fetch.sender());
-                fetch.view(
-                    now,
-                    sender.and_then(|it| self.positions.of(it)?.snapshot_bytes),
-                )
-            }
+            (Some(fetch), _) => fetch.view(now, self.estimate_of_sender(fetch, context)),
             (None, Some(gap)) if self.catch_up.is_behind() || self.catch_up.is_copying() => {
                 gap.view(now)
             }
+            (None, _) if pause.is_some() => CatchUpView {
+                stage: CatchUpStage::Replaying,
+                ..CatchUpView::default()
+            },
             (None, _) => return None,
         };
+
+        if pause.is_some() {
+            view.pause = pause;
+            view.seconds_left = None;
+            view.is_stuck = true;
+        }
 
         if self.lacks_state() {
             view.missing_state = Some(match self.state_source(now, context) {

@@ -13,6 +13,7 @@ mod phase;
 mod proposed;
 mod queries;
 mod readiness;
+mod room;
 mod snapshot;
 
 use sterna_consensus::{
@@ -48,6 +49,7 @@ use log::retention::SizeEstimate;
 use proposed::{ProposedWrites, Rounds};
 use queries::{Queries, QueryPurpose};
 use readiness::Readiness;
+use room::CopyRoom;
 
 use snapshot::fetch::SnapshotFetch;
 use snapshot::send::SnapshotSends;
@@ -102,6 +104,7 @@ pub(super) struct Replica {
     handover: Handover,
     snapshot_sends: SnapshotSends,
     snapshot_fetch: Option<SnapshotFetch>,
+    room: CopyRoom,
     readiness: Readiness,
     /// The region may have used the next change numbers before: see `leader/regions/numbering.rs`.
     is_numbering_in_doubt: bool,
@@ -158,6 +161,7 @@ impl Replica {
             handover: Handover::default(),
             snapshot_sends: SnapshotSends::default(),
             snapshot_fetch: None,
+            room: CopyRoom::default(),
             readiness: Readiness::new(step.layout().is_joining(partition)),
             is_numbering_in_doubt: true,
             leadership: None,
@@ -367,6 +371,7 @@ impl Replica {
         self.applied = Applied::empty(self.partition);
         self.given_to_applier = 0;
         self.past.was_complete_voter = false;
+        self.room.on_cleared();
         self.drop_sent_snapshots();
 
         // The archive belongs to the log, so it stays if that does.
@@ -405,6 +410,12 @@ impl Replica {
         if self.is_foreign(sender, &message) {
             self.on_foreign_message(&message, step.clocks.time);
             return Ok(());
+        }
+        if matches!(
+            message.body,
+            Body::AppendEntries { .. } | Body::SnapshotNeeded { .. }
+        ) {
+            self.room.on_leader_heard(step.clocks.time);
         }
 
         let Some(raft) = &mut self.raft else {
@@ -539,6 +550,11 @@ impl Replica {
         }
         self.drop_needless_snapshot(step);
         self.complete_state(step);
+
+        // Until the next tick, a leader could send a whole log.
+        if step.context.lacks_room_for(self.partition) {
+            self.follow_room(step);
+        }
 
         // A former leader may still owe replies.
         let has_requests = self.proposed.are_unanswered() || !self.rounds.is_empty();
@@ -762,6 +778,7 @@ impl Replica {
         }
 
         self.follow_role(step);
+        self.follow_room(step);
         let mut is_resting = false;
         if let Some(mut leading) = self.leading() {
             leading.maintain(step);

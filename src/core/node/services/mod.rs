@@ -4,6 +4,7 @@ mod closing;
 mod copy_pace;
 mod group_commit;
 mod merges;
+mod room;
 mod tracking;
 mod visits;
 
@@ -24,6 +25,7 @@ use crate::{NodeId, PartitionId, Timestamp, Wall};
 
 pub(super) use group_commit::GroupCommit;
 pub(super) use merges::Proposal;
+pub(super) use room::Room;
 pub(super) use tracking::Tracking;
 
 use closing::Closing;
@@ -68,6 +70,7 @@ pub(super) struct Services {
     transfers_left: usize,
     pub(super) colocation: Colocation,
     pub(super) copy_pace: CopyPace,
+    pub(super) room: Room,
 }
 
 impl Services {
@@ -94,6 +97,7 @@ impl Services {
             transfers_left: 0,
             colocation: Colocation::default(),
             copy_pace: CopyPace::new(clocks.time),
+            room: Room::default(),
         }
     }
 

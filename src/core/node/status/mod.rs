@@ -3,12 +3,14 @@
 mod contention;
 mod group;
 mod handicaps;
+mod pause;
 mod stages;
 mod view;
 
 pub use contention::{Contention, ContentionView, Harm, RecentClaims};
 pub use group::{GroupView, Voter};
 pub use handicaps::{Handicap, HandicapReport};
+pub use pause::CopyPause;
 pub use stages::{Stage, StageHistogram, Stages, WriteTimes};
 pub use view::{
     CatchUpStage, CatchUpView, FlowView, MissingState, RegionView, RestartCause, UnpurgedReplicas,

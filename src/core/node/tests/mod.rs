@@ -32,6 +32,7 @@ mod region_clocks;
 mod regions;
 mod requests;
 mod rising;
+mod room;
 mod slow_disks;
 mod snapshots;
 mod stages;

@@ -2,7 +2,7 @@
 
 use indicatif::{DecimalBytes, HumanCount, HumanDuration};
 use sterna_core::Duration;
-use sterna_core::node::{CatchUpStage, CatchUpView, MissingState, RestartCause};
+use sterna_core::node::{CatchUpStage, CatchUpView, CopyPause, MissingState, RestartCause};
 use sterna_placement::{Keyspace, NodeDescriptor};
 
 use crate::console::report::CATCH_UPS_REPORTED;
@@ -14,6 +14,12 @@ use super::{Cluster, Finding, names};
 pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<Finding> {
     let reported = cluster.survey.report(node.id)?.catching_up.iter();
     let all = Vec::from_iter(reported.filter(|(it, _)| cluster.visible.has_keyspace(it.keyspace)));
+
+    let paused = Vec::from_iter(all.iter().filter_map(|(_, view)| view.pause));
+    if !paused.is_empty() {
+        return Some(of_paused_copies(cluster, node, &paused));
+    }
+
     let (partition, worst) = all.first()?;
     let partition = cluster.topology.partition_name(*partition);
 
@@ -64,6 +70,39 @@ pub(super) fn of_catching_up(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Op
 
     let finding = Finding::new(severity, kind, sentences.join(" "), advice);
     Some(finding.at_nodes(cluster, &[node]))
+}
+
+fn of_paused_copies(cluster: &Cluster<'_>, node: &NodeDescriptor, paused: &[CopyPause]) -> Finding {
+    let copies = match paused.len() {
+        1 => "the copy of a replica".to_owned(),
+        CATCH_UPS_REPORTED => format!("the copies of at least {CATCH_UPS_REPORTED} replicas"),
+        count => format!("the copies of {count} replicas"),
+    };
+    let mut sentences = vec![format!(
+        "Node {} has paused {copies} for lack of disk space.",
+        node.name
+    )];
+
+    let deleted = paused.iter().filter(|it| it.is_deleted).count();
+    sentences.extend(match deleted {
+        0 => None,
+        1 => Some("It has deleted an unfinished copy.".to_owned()),
+        count => Some(format!("It has deleted {count} unfinished copies.")),
+    });
+
+    let needed = paused.iter().map(|it| it.needed_bytes).max().unwrap_or(0);
+    let free = cluster
+        .topology
+        .limits
+        .disk_low_bytes
+        .saturating_add(needed);
+    let advice = format!(
+        "It goes on by itself when about {} are free. Free some space, enlarge the disk, or lower `disk_low_bytes`.",
+        DecimalBytes(free)
+    );
+
+    let finding = Finding::new(Warning, "copy_paused", sentences.join(" "), advice);
+    finding.at_nodes(cluster, &[node])
 }
 
 fn lacks_source(view: &CatchUpView) -> bool {

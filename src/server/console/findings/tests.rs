@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use sterna_core::node::{CatchUpStage, CatchUpView, Contention, Harm, MissingState, RestartCause};
+use sterna_core::node::{
+    CatchUpStage, CatchUpView, Contention, CopyPause, Harm, MissingState, RestartCause,
+};
 use sterna_core::replicate::{Stall, StallCause};
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, NodeId, PartitionId, RegionId};
 use sterna_placement::{AccessToken, ChangeEntry, Permission, Placement, Revision};
@@ -487,6 +489,36 @@ fn only_lasting_collisions_outside_of_caches_are_reported() {
     assert!(at_all_nodes("redis", 3, 0, 0b111).is_empty());
     assert!(at_all_nodes("redis", 900, 900, 0b110).is_empty());
     assert!(at_all_nodes("cache", 900, 900, 0b111).is_empty());
+}
+
+#[test]
+fn paused_copies_say_how_much_space_they_need() {
+    let paused = |index, needed_bytes, is_deleted| {
+        let keyspace = KeyspaceId::of("default");
+        let view = CatchUpView {
+            pause: Some(CopyPause {
+                needed_bytes,
+                is_deleted,
+            }),
+            ..CatchUpView::default()
+        };
+        (PartitionId { keyspace, index }, view)
+    };
+    let change = |answers: &mut Answers| {
+        for report in reports(answers, "eu-west-1") {
+            report.catching_up = vec![paused(0, 1 << 20, false), paused(1, 1 << 30, true)];
+        }
+    };
+
+    with_cluster(CLUSTER_VERSION, change, |cluster| {
+        let found = findings(cluster, &[]);
+        assert_eq!(found[0].kind, "copy_paused");
+        assert_eq!(
+            found[0].summary,
+            "Node eu-west-1 has paused the copies of 2 replicas for lack of disk space. It has deleted an unfinished copy."
+        );
+        assert!(found[0].advice.contains("when about 2.15 GB are free"));
+    });
 }
 
 #[test]

@@ -673,6 +673,7 @@ impl Simulation {
             Report::WithoutQuorum(_) => "reports of a lost quorum",
             Report::FetchingSnapshot(..) => "snapshots",
             Report::SnapshotRestarted(..) => "restarted snapshots",
+            Report::CopyPaused(..) => "reports of paused copies",
             Report::Replaced(..) => "replaced",
             Report::Recovered(_) => "recovered",
             Report::GivenUp(..) => "regions given up",

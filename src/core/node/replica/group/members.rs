@@ -95,8 +95,18 @@ impl Replica {
         let Membership {
             voters, learners, ..
         } = members.clone();
-        let is_ready =
-            |id: &ReplicaId| voters.contains(id) || self.has_caught_up(*id, step.context);
+
+        // A replica that lacks room is no learner meanwhile, so it gets no entries.
+        let has_room =
+            |id: &ReplicaId| !step.services.room.is_lacking(self.partition, node_of(*id));
+        let joining: BTreeSet<_> = target
+            .difference(&voters)
+            .copied()
+            .filter(has_room)
+            .collect();
+        let is_ready = |id: &ReplicaId| {
+            voters.contains(id) || joining.contains(id) && self.has_caught_up(*id, step.context)
+        };
         let (ready, behind): (BTreeSet<_>, BTreeSet<_>) =
             target.iter().copied().partition(is_ready);
         // Without a majority of the new members, the group could neither complete the change nor undo it.
@@ -104,11 +114,13 @@ impl Replica {
         if target.iter().filter(|id| is_up(node_of(**id))).count() * 2 <= target.len() {
             return;
         }
-        if !step.services.begin_move(self.partition, layout) {
+
+        // Such a move must not hold up those to other nodes.
+        let is_paused = !behind.is_empty() && joining.is_empty() && learners.is_empty();
+        if is_paused || !step.services.begin_move(self.partition, layout) {
             return;
         }
         let Some(raft) = &mut self.raft else { return };
-        let joining: BTreeSet<_> = target.difference(&voters).copied().collect();
         let result = if behind.is_empty() {
             raft.change_membership(ready, BTreeSet::new())
         } else if joining == learners {
@@ -295,6 +307,7 @@ impl Replica {
 
     pub(crate) fn on_removed(&mut self, now: Time) {
         self.leaving.on_removed(now);
+        self.room.on_removed(now);
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

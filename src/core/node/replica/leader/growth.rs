@@ -3,7 +3,6 @@
 use sterna_consensus::LogIndex;
 
 use crate::node::context::Context;
-use crate::node::protocol::DiskSpace;
 use crate::node::services::StepContext;
 use crate::state::growth::GrowthRequest;
 use crate::{Command, Operation, Request, Unavailable};
@@ -39,7 +38,10 @@ impl Leading<'_> {
             {
                 return Err(Unavailable::Growing);
             }
-            GrowthRequest::Import(_) if context.disk_space > DiskSpace::Enough => {
+            GrowthRequest::Import(_)
+                if context.lacks_room_for(self.partition)
+                    || step.services.room.is_any_lacking(self.partition) =>
+            {
                 return Err(Unavailable::DiskFull);
             }
             GrowthRequest::Import(page) => Command::Import(page.clone()),

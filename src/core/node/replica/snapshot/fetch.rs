@@ -1,5 +1,6 @@
 //! Fetches a snapshot: the whole state of another replica, in chunks. A replica needs one if it lacks entries that the leader's log no
-//! longer has. The disk and `copy_bytes_per_second` set the pace, so that chunks do not pile up in memory.
+//! longer has. The disk and `copy_bytes_per_second` set the pace, so that chunks do not pile up in memory. It pauses without
+//! [room](crate::node::replica::room).
 //!
 //! A copy begins again if either end restarts. The receiver stores no cursor, and the engine keeps no snapshot across a restart. Chunks of
 //! two snapshots cannot be joined, because a log entry cannot be applied to a part of a partition.
@@ -88,7 +89,7 @@ impl SnapshotFetch {
     }
 
     /// Starts again, from the leader if there is one.
-    pub(super) fn restart(&mut self, leader: Option<NodeId>) {
+    pub(crate) fn restart(&mut self, leader: Option<NodeId>) {
         *self = Self::new(leader.unwrap_or(self.from));
     }
 
@@ -126,7 +127,11 @@ impl SnapshotFetch {
         self.applied
     }
 
-    pub(super) fn has_chunks(&self) -> bool {
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn has_chunks(&self) -> bool {
         self.chunk > 0
     }
 
@@ -166,7 +171,7 @@ impl SnapshotFetch {
     }
 
     /// Whether the last chunk has arrived.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.step == Step::Complete
     }
 

@@ -42,6 +42,16 @@ impl Replica {
         })
     }
 
+    /// The size of the whole snapshot, if its sender has said.
+    pub(super) fn estimate_of_sender(
+        &self,
+        fetch: &SnapshotFetch,
+        context: &Context,
+    ) -> Option<u64> {
+        let sender = context.replica_on(fetch.sender())?;
+        self.positions.of(sender)?.snapshot_bytes
+    }
+
     /// Deletes this replica's state, and fetches that of another.
     pub(super) fn fetch_snapshot(&mut self, from: NodeId, step: &mut StepContext<'_>) {
         let Some(raft) = &mut self.raft else { return };
@@ -112,7 +122,8 @@ impl Replica {
             return self.restart_snapshot(RestartCause::SenderSilent, step);
         }
 
-        if !(fetch.is_ready() || is_late) {
+        let is_paused = !self.room.may_fetch() || step.context.lacks_room_for(self.partition);
+        if is_paused || !(fetch.is_ready() || is_late) {
             return;
         }
 

@@ -46,7 +46,7 @@ impl SnapshotSends {
     pub(crate) fn drop_idle(&mut self, now: Time, space: DiskSpace) {
         let idle_max = match space {
             DiskSpace::Enough => BREAK_MAX,
-            DiskSpace::Borrowed | DiskSpace::Low => BREAK_MAX_LOW,
+            DiskSpace::Borrowed | DiskSpace::Low | DiskSpace::Scarce => BREAK_MAX_LOW,
             DiskSpace::Full => Duration::ZERO,
         };
         self.open
