@@ -61,7 +61,7 @@ class UnsyncedWrites:
     def lose(self) -> int:
         """After a kill, zeroes the end of each file, from somewhere in its unsynced writes on. Returns the number of these files."""
         # All others are only appended to.
-        files = {str(file.stat().st_ino): file for file in self.node.data.rglob("*") if file.is_file() and file.name != "tail"}
+        files = {str(file.stat().st_ino): file for file in self.node.data.rglob("*") if file.is_file() and file.name not in ("tail", "reserve")}
 
         harmed = 0
         for note in self.notes.iterdir():

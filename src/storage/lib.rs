@@ -24,7 +24,9 @@ mod thread_tests;
 mod threads;
 mod workers;
 
-pub use disk::{DataDir, DiskSilence, Error, file, free_bytes, real_path};
+pub use disk::{
+    DataDir, DiskSilence, Error, file, free_bytes, hold_reserve, real_path, reserve_bytes,
+};
 pub use memory::CacheSize;
 pub use open::{StoreFiles, StoreOptions, WhenDamaged, remember_strong};
 pub use threads::{Cores, OnFailure, abort};

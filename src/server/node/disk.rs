@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use sterna_core::evaluation::WRITER_TIME_MAX;
 use sterna_core::{Duration, Limits};
-use sterna_storage::DiskSilence;
+use sterna_storage::{DiskSilence, hold_reserve, reserve_bytes};
 
 use super::handle::NodeState;
 use super::tasks::Tasks;
@@ -99,11 +99,31 @@ pub(super) async fn remember_strong(
     }
 }
 
-/// Updates `NodeState::disk_free` until the node stops.
+/// Updates `NodeState::disk_free`, and holds the space for the next start, until the node stops.
 pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: CancellationToken) {
+    let mut reserved = 0;
+    let mut has_warned = false;
+
     while next_check(&shared, &stop).await {
-        if let Some(free) = free_bytes(data.clone()).await {
-            shared.disk_free.store(free, Ordering::Relaxed);
+        let Some(free) = free_bytes(data.clone()).await else {
+            continue;
+        };
+        shared.disk_free.store(free, Ordering::Relaxed);
+
+        let full_bytes = shared.topology.load().limits.disk_full_bytes;
+        let wanted = reserve_bytes(reserved, shared.store.stats().bytes, free, full_bytes);
+        if wanted == reserved {
+            continue;
+        }
+
+        let data = data.clone();
+        match Tasks::blocking(move || hold_reserve(&data, wanted)).await {
+            Some(Ok(())) => reserved = wanted,
+            Some(Err(error)) if !has_warned => {
+                has_warned = true;
+                tracing::warn!(%error, "cannot allocate the file `reserve`: this node may not start again if its disk becomes full");
+            }
+            Some(Err(_)) | None => {}
         }
     }
 }

@@ -15,6 +15,7 @@ use super::error::{Error, file_error};
 use super::file::{STORE, open_or_create};
 use super::permissions::make_private;
 use super::real_path::OPEN_FILES;
+use super::reserve;
 
 /// The file that is locked. It is empty.
 const NAME: &str = "lock";
@@ -30,7 +31,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks a directory, and takes the access to its data from other users. Creates it if it does not exist.
+    /// Locks a directory, releases its reserve, and takes the access to its data from other users. Creates it if it does not exist.
     ///
     /// # Errors
     /// Another process uses it, or the system refuses.
@@ -42,6 +43,14 @@ impl DataDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(Error::InUse),
             Err(TryLockError::Error(cause)) => return Err(failed(cause)),
+        }
+
+        // This comes before the first write. A disk that is not full does without it.
+        if let Err(error) = reserve::release(path) {
+            tracing::warn!(
+                "cannot delete the file `reserve` in {}: {error}",
+                path.display()
+            );
         }
 
         // The data must open even if its files belong to another user, or its file system has no modes.

@@ -11,6 +11,7 @@ mod lock;
 mod permissions;
 mod real_path;
 pub(crate) mod release;
+mod reserve;
 pub(crate) mod tail;
 
 pub(crate) use damage::{COMMIT, DataState, mark};
@@ -25,6 +26,7 @@ pub use file::free_bytes;
 pub use lock::DataDir;
 pub(crate) use lock::check_database;
 pub use real_path::real_path;
+pub use reserve::{hold_reserve, reserve_bytes};
 pub(crate) use tail::{Tail, TailFile, strip_checksum};
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Compacts the tables of a column family until nothing is due. The engine would take one step after each flush, and a deep tree needs more.
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -37,6 +38,11 @@ const RATIO_MARGIN: f32 = 1.05;
 const DUE_STEPS_MAX: usize = 32;
 /// How often to poll whether the engine's worker has finished a compaction.
 const WORKER_PAUSE: Duration = Duration::from_millis(10);
+/// How often a compaction that waits for disk space checks again.
+const SPACE_PAUSE: Duration = Duration::from_secs(1);
+/// Higher values of `disk_full_bytes` count as this. The store learns the limit only at its start, and a far too high one may be corrected
+/// since, so that clients write again.
+const FULL_BYTES_MAX: u64 = 256 << 20;
 
 pub(crate) struct Compactor {
     pub(crate) tree: Tree,
@@ -48,6 +54,9 @@ pub(crate) struct Compactor {
     progress: Mutex<Progress>,
     /// Follows from the progress and the shape. Those who read it must not wait for the tree's lock.
     backlog: Mutex<Backlog>,
+    /// Below so many free bytes, the node takes no writes.
+    full_bytes: AtomicU64,
+    awaits_space: AtomicBool,
     pub(crate) wakeups: Queue<()>,
 }
 
@@ -70,8 +79,15 @@ impl Compactor {
                 speed: CompactionSpeed::UNKNOWN,
             }),
             backlog: Mutex::default(),
+            full_bytes: AtomicU64::new(0),
+            awaits_space: AtomicBool::new(false),
             wakeups: Queue::for_wakeups(),
         }
+    }
+
+    /// Sets `disk_full_bytes`. Below that, due compactions wait unless they surely fit.
+    pub(crate) fn set_full_bytes(&self, bytes: u64) {
+        self.full_bytes.store(bytes.min(FULL_BYTES_MAX), Relaxed);
     }
 
     pub(crate) fn on_flush(&self) {
@@ -144,6 +160,13 @@ impl Compactor {
         let shape = self.tree.shape();
         let targets = self.targets(&shape);
 
+        let backlog = targets.backlog_bytes(&shape);
+        let awaits_space = must_wait(self.free_bytes(), backlog, self.full_bytes.load(Relaxed));
+        self.awaits_space.store(awaits_space, Relaxed);
+        if awaits_space {
+            return Ok(false);
+        }
+
         // The top level waits for levels that are more overdue. If it went first, they would grow, and with them each of its compactions.
         if self.compact(Compaction::Due(targets))? {
             return Ok(true);
@@ -158,11 +181,14 @@ impl Compactor {
         Ok(false)
     }
 
+    fn free_bytes(&self) -> u64 {
+        free_bytes(self.tree.keyspace.path()).unwrap_or(u64::MAX)
+    }
+
     fn targets(&self, shape: &Shape) -> Targets {
         let table_bytes = self.table_bytes(shape);
 
-        let free = free_bytes(self.tree.keyspace.path()).unwrap_or(u64::MAX);
-        let has_room = free / table_bytes >= ROOMY_TABLES;
+        let has_room = self.free_bytes() / table_bytes >= ROOMY_TABLES;
         let is_large = shape.bytes(1..=LAST_LEVEL) > table_bytes * u64::from(TOP_TABLES_FEW);
         let top_tables = if self.space == ColumnFamily::Records && has_room && is_large {
             TOP_TABLES
@@ -241,5 +267,32 @@ impl Worker for Arc<Compactor> {
 
     fn on_request(&mut self, (): ()) -> Result<(), Error> {
         self.compact_due(usize::MAX).map(drop)
+    }
+
+    fn timeout(&self) -> Option<Duration> {
+        self.awaits_space.load(Relaxed).then_some(SPACE_PAUSE)
+    }
+
+    fn on_timeout(&mut self) -> Result<(), Error> {
+        self.on_request(())
+    }
+}
+
+/// Whether due compactions must wait for disk space. One that runs out of it stops the node, and would do so again after each start.
+///
+/// They wait only on a full disk, where no client waits for them. There they may take half of what is left.
+fn must_wait(free: u64, backlog_bytes: u64, full_bytes: u64) -> bool {
+    free < full_bytes && backlog_bytes > free / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_wait_only_on_a_full_disk_on_which_they_may_not_fit() {
+        assert!(must_wait(100, 51, 101));
+        assert!(!must_wait(100, 50, 101));
+        assert!(!must_wait(100, u64::MAX, 100));
     }
 }

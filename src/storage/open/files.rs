@@ -53,6 +53,10 @@ impl StoreFiles {
     /// Opens the store in a data directory. Creates it if it does not exist. Repairs nothing.
     pub(crate) fn open(data: &Path, options: &StoreOptions) -> Result<Self, Error> {
         let engine = Engine::open(data, options.cache)?;
+        for compactor in &engine.tables().compactors {
+            compactor.set_full_bytes(options.limits.disk_full_bytes);
+        }
+
         let stored = engine.snapshot().get(ColumnFamily::Meta, IDENTITY)?;
         let log = kept_log::log_path(data);
         if stored.is_some() && !Wal::exists(&log)? {

@@ -1,7 +1,9 @@
 // Preloaded into a node, to let one kind of call to its disk hang.
 // A call hangs while the folder HANGING_CALLS has a file with its name, and leaves the file `hit` there.
+// While that folder has the file `full`, writes find no space. Deleting the node's reserve ends that.
 
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <stdarg.h>
@@ -32,12 +34,31 @@ static void hang(const char *call) {
 }
 
 // Sockets, the node's output and the files in /proc are not on its disk.
-static void hang_on_file(const char *call, int file) {
+static int is_on_disk(int file) {
     struct stat found;
     struct stat disk;
-    if (file > STDERR_FILENO && fstat(file, &found) == 0 && stat(".", &disk) == 0 && found.st_dev == disk.st_dev) {
+    return file > STDERR_FILENO && fstat(file, &found) == 0 && stat(".", &disk) == 0 && found.st_dev == disk.st_dev;
+}
+
+static void hang_on_file(const char *call, int file) {
+    if (is_on_disk(file)) {
         hang(call);
     }
+}
+
+static void find_full_mark(char path[PATH_MAX]) {
+    snprintf(path, PATH_MAX, "%s/full", getenv("HANGING_CALLS"));
+}
+
+static int lacks_space(int file) {
+    char mark[PATH_MAX];
+    find_full_mark(mark);
+    if (access(mark, F_OK) != 0 || !is_on_disk(file)) {
+        return 0;
+    }
+
+    errno = ENOSPC;
+    return 1;
 }
 
 // A node reaches its data directory through a file descriptor.
@@ -59,12 +80,12 @@ ssize_t pread64(int file, void *bytes, size_t count, off64_t offset) {
 
 ssize_t write(int file, const void *bytes, size_t count) {
     hang_on_file("write", file);
-    return syscall(SYS_write, file, bytes, count);
+    return lacks_space(file) ? -1 : syscall(SYS_write, file, bytes, count);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
     hang_on_file("pwrite", file);
-    return syscall(SYS_pwrite64, file, bytes, count, offset);
+    return lacks_space(file) ? -1 : syscall(SYS_pwrite64, file, bytes, count, offset);
 }
 
 int fsync(int file) {
@@ -94,5 +115,12 @@ int rename(const char *from, const char *to) {
 
 int unlink(const char *path) {
     hang_on_path("unlink", path);
-    return unlinkat(AT_FDCWD, path, 0);
+    int result = unlinkat(AT_FDCWD, path, 0);
+
+    if (result == 0 && strstr(path, "/reserve")) {
+        char mark[PATH_MAX];
+        find_full_mark(mark);
+        unlinkat(AT_FDCWD, mark, 0);
+    }
+    return result;
 }

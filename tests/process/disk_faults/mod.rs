@@ -201,6 +201,22 @@ async fn damage_after_a_power_failure_does_not_pass_for_a_torn_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_starts_on_a_disk_that_has_no_free_byte() {
+    let [full, other, dead] = NODES;
+    let mut region = Region::launch().await;
+    region.write(full, 8).await;
+
+    let reserve = region.data(full).join("reserve");
+    until("the node has its reserve", async || reserve.exists()).await;
+    region.cluster.kill(&[full, dead]);
+
+    fs::write(region.hanging_calls(full).join("full"), "").unwrap();
+    region.start(full);
+    region.check(other).await;
+    until("it has a reserve again", async || reserve.exists()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_epoch_does_not_stop_changes_of_the_topology() {
     let [node, other, _] = NODES;
     let mut region = Region::launch().await;

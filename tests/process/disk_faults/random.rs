@@ -221,7 +221,8 @@ fn files_by_kind(data: &Path) -> BTreeMap<String, Vec<PathBuf>> {
         {
             let name = path.strip_prefix(data).unwrap().to_str().unwrap();
             let is_temporary = name.ends_with(".next") || name.contains(".tmp");
-            let is_occasional = name.contains("spare") || name.ends_with("scrub");
+            let is_occasional =
+                name.contains("spare") || name.ends_with("scrub") || name == "reserve";
 
             // A log that was kept is reached through its store.
             if is_temporary || is_occasional || name.starts_with("raft-log-") {
