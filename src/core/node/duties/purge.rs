@@ -1,13 +1,13 @@
 //! The node's part in a purge: its replicas must reach the states that have let go of deleted data, and forget how they got there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_consensus::LogIndex;
 
-use crate::PartitionId;
 use crate::node::Node;
 use crate::node::cluster::METADATA;
 use crate::node::status::UnpurgedReplicas;
+use crate::{NodeId, PartitionId};
 
 impl Node {
     /// Has the Raft log of each partition compacted up to an entry. Returns the replicas that may still have earlier entries or states.
@@ -32,5 +32,12 @@ impl Node {
             }
         }
         unpurged
+    }
+
+    /// Deletes the log entries that are archived only for these nodes, without which a purge goes on. They may have deleted data.
+    pub fn abandon_archives_for(&mut self, nodes: &BTreeSet<NodeId>) {
+        for replica in self.replicas.values_mut() {
+            replica.abandon_archive_for(nodes);
+        }
     }
 }

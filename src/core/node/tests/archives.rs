@@ -46,6 +46,24 @@ fn a_node_gets_what_it_has_missed_from_any_leader_also_after_restarts() {
 }
 
 #[test]
+fn a_purge_deletes_the_archive_of_a_node_only_if_it_goes_on_without_that_node() {
+    let (mut cluster, absent) = with_absent_node();
+    let mut kept_without = |missing| {
+        for id in [A, B] {
+            let node = &mut cluster.machine(id).node;
+            node.abandon_archives_for(&[missing].into());
+        }
+        cluster.advance(SECOND);
+        [A, B].map(|id| stored_bytes(&cluster, id) > 0)
+    };
+    assert_eq!(kept_without(D), [true; 2]);
+    assert_eq!(kept_without(C), [false; 2]);
+
+    come_back(&mut cluster, absent);
+    assert_eq!(copies(&cluster), 1);
+}
+
+#[test]
 fn nothing_is_archived_while_all_members_follow() {
     let mut cluster = Cluster::new(&[A, B, C]);
     for _ in 0..20 {

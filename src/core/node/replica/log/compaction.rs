@@ -1,5 +1,7 @@
 //! Decides when the older entries of a Raft log leave the memory and the write-ahead log.
 
+use std::collections::BTreeSet;
+
 use sterna_consensus::{LogIndex, Progress, ProgressState, Raft};
 
 use crate::node::protocol::DiskSpace;
@@ -20,6 +22,8 @@ pub(crate) struct LogCompaction {
     applied_at: Time,
     /// A purge needs the entries up to this one gone.
     purged: LogIndex,
+    /// A purge goes on without these nodes, so the next release of the archive keeps nothing for them.
+    pub(super) abandoned: BTreeSet<NodeId>,
 }
 
 impl LogCompaction {

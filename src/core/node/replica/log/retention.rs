@@ -1,5 +1,7 @@
 //! Decides which compacted entries a replica archives: those that a member lacks, for as long as they are cheaper than a copy.
 
+use std::collections::BTreeSet;
+
 use sterna_consensus::{LogIndex, LogSegment, Raft, ReplicaId};
 
 use crate::node::cluster::{Layout, node_of};
@@ -47,7 +49,7 @@ impl Replica {
         }
         self.release_archive(step);
 
-        let needed_after = self.needed_after(step);
+        let needed_after = self.needed_after(step, &BTreeSet::new());
         let Some(raft) = &mut self.raft else { return };
         let wanted = needed_after.max(raft.log_start().index)..end;
         let segment_bytes = step.context.config.log_bytes_of(self.partition) / SEGMENTS_PER_LOG;
@@ -64,9 +66,16 @@ impl Replica {
 
     /// Deletes the segments that no member needs any more.
     pub(crate) fn release_archive(&mut self, step: &mut StepContext<'_>) {
+        let abandoned = std::mem::take(&mut self.log_compaction.abandoned);
+
         if self.archive.bytes() > 0 {
-            self.trim_archive(self.needed_after(step), u64::MAX, step);
+            self.trim_archive(self.needed_after(step, &abandoned), u64::MAX, step);
         }
+    }
+
+    /// Has the next tick delete the segments that only these nodes need. If they return, they get a snapshot.
+    pub(crate) fn abandon_archive_for(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.log_compaction.abandoned.clone_from(nodes);
     }
 
     pub(crate) fn shrink_archive(&mut self, bytes_max: u64, step: &mut StepContext<'_>) {
@@ -81,8 +90,8 @@ impl Replica {
         }
     }
 
-    /// No other member needs the entries up to this one.
-    fn needed_after(&self, step: &StepContext<'_>) -> LogIndex {
+    /// No other member needs the entries up to this one, except those on the `abandoned` nodes.
+    fn needed_after(&self, step: &StepContext<'_>, abandoned: &BTreeSet<NodeId>) -> LogIndex {
         let Some(raft) = &self.raft else {
             return LogIndex::MAX;
         };
@@ -97,6 +106,7 @@ impl Replica {
             .replicas()
             .into_iter()
             .filter(may_return)
+            .filter(|id| !abandoned.contains(&node_of(*id)))
             .filter_map(|id| {
                 self.positions
                     .needed_after(step.clocks.time, id, raft.available_after())
