@@ -113,6 +113,39 @@ fn an_idle_writer_converts_what_was_stored_before_head_rows() {
 }
 
 #[test]
+fn a_purge_asks_before_each_store_that_it_deletes_and_a_cancel_saves_the_rest() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, _, events) = start(directory.path(), options(WhenDamaged::Refuse));
+    drop(events);
+
+    let stores = ["store.damaged-1", "store.damaged-2"].map(|it| directory.path().join(it));
+    for path in &stores {
+        std::fs::create_dir(path).unwrap();
+    }
+    let kept = || stores.iter().filter(|it| it.exists()).count();
+    let await_question = || {
+        wait_until(|| {
+            store.purge(7);
+            store.awaits_purge_confirmation(7)
+        });
+    };
+
+    await_question();
+    assert_eq!(kept(), 2);
+
+    store.confirm_purge(7);
+    await_question();
+    assert_eq!(kept(), 1);
+
+    // The leader has not heard of the cancel yet, and the confirmation was under way.
+    store.cancel_purges(7);
+    store.purge(7);
+    store.confirm_purge(7);
+    store.close();
+    assert_eq!(kept(), 1);
+}
+
+#[test]
 fn several_threads_stage_the_same_as_one() {
     let (rng, mut model) = (&mut seeded_rng(), Memory::default());
     let (mut serial, _) = Applier::open(16, &partitions(), &model).unwrap();

@@ -28,9 +28,12 @@ const SHOWN_WAITS: usize = 3;
 /// file of any node has a name or value that was deleted, overwritten or had expired before the purge began. Only kept conflicts
 /// and the streams of tables are exempt: `sterna erase` removes those, too.
 ///
-/// Each node rewrites all its data, in small steps, while it serves clients. The purge needs every node, and says which one it
-/// waits for. It goes on if you stop this command, and after restarts. It also deletes the stores that nodes have set aside, and
-/// shortens the change feed: a reader that is more than five seconds behind loses its position, and the next backup is a full one.
+/// Each node rewrites all its data, in small steps, while it serves clients. The purge says what it waits for. It goes on if you
+/// stop this command, and after restarts. It also deletes the stores that nodes have set aside, and shortens the change feed: a
+/// reader that is more than five seconds behind loses its position, and the next backup is a full one.
+///
+/// If a node is dead, the others purge without it, and the exit code is 1. Another purge begins when that node returns. Files that
+/// others have put into a data directory stay, and the result names them.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -57,7 +60,7 @@ pub(crate) struct PurgeArgs {
 enum PurgeAction {
     /// Show the last complete purge, and what the running one waits for
     Status,
-    /// Stop the running purge. What it has removed stays removed. If a regular one is due, it begins within an hour
+    /// Stop the running purge. What it has removed stays removed. If another is due, it begins within an hour
     Cancel,
 }
 
@@ -76,10 +79,12 @@ impl PurgeArgs {
                 let done = purge(&client, self.wait, notes).await?;
                 if self.json {
                     writeln!(out, "{}", json!(done))?;
-                } else {
+                } else if done.is_complete() {
                     write_completed(out, "The purge is complete.", &done)?;
+                } else {
+                    write_completed(out, "The purge has ended without some nodes.", &done)?;
                 }
-                return Ok(Exit::Success);
+                return Ok(Exit::success_if(done.is_complete()));
             }
         };
 
@@ -92,7 +97,7 @@ impl PurgeArgs {
     }
 }
 
-/// Asks for a purge, and waits until one that has begun since then is complete.
+/// Asks for a purge, and waits until one that has begun since then has ended. It may have lacked nodes.
 pub(super) async fn purge(
     client: &Client,
     wait: Option<Duration>,
@@ -104,7 +109,8 @@ pub(super) async fn purge(
     let mut progress = Progress::new(notes);
     let (began, mut answered_at) = (Instant::now(), Instant::now());
     loop {
-        if let Some(done) = purges.completed.iter().find(|it| it.id >= id) {
+        let mut ended = purges.completed.iter().chain(&purges.partial);
+        if let Some(done) = ended.find(|it| it.id >= id) {
             return Ok(done.clone());
         }
         let Some(running) = &purges.running else {
@@ -188,6 +194,14 @@ fn write_status(out: &mut dyn Write, purges: &Purges) -> Result<()> {
         )?;
     }
 
+    if let Some(partial) = &purges.partial {
+        let heading = format!(
+            "The last purge ended at {} without some nodes.",
+            time(partial.ended_ms)
+        );
+        write_completed(out, &heading, partial)?;
+    }
+
     let Some(last) = purges.completed.last() else {
         return Ok(writeln!(out, "No purge has been completed.")?);
     };
@@ -197,16 +211,134 @@ fn write_status(out: &mut dyn Write, purges: &Purges) -> Result<()> {
 
 fn write_completed(out: &mut dyn Write, heading: &str, purge: &CompletedPurge) -> Result<()> {
     writeln!(out, "{heading}")?;
+
+    let files = if covers_all_files(purge) {
+        "no file of"
+    } else {
+        "none of Sterna's own files on"
+    };
     writeln!(
         out,
-        "What was deleted, overwritten or had expired before {} is in no file of these nodes: {}.",
+        "What was deleted, overwritten or had expired before {} is in {files} these nodes: {}.",
         time(purge.began_ms),
         purge.nodes.join(", ")
     )?;
+
+    for sentence in remains(purge) {
+        writeln!(out, "{sentence}")?;
+    }
 
     if !purge.unchecked_nodes.is_empty() {
         let nodes = purge.unchecked_nodes.join(", ");
         writeln!(out, "Not checked: the disks of the removed nodes {nodes}.")?;
     }
     Ok(())
+}
+
+/// The files from which a purge has removed the data, for a receipt.
+pub(super) fn scope(purge: &CompletedPurge) -> String {
+    let files = if covers_all_files(purge) {
+        "all files of"
+    } else {
+        "Sterna's own files on"
+    };
+    let purged = format!("{files} the nodes {}", purge.nodes.join(", "));
+
+    if purge.is_complete() {
+        return purged;
+    }
+    format!("{purged}, but NOT from {}", purge.missing_nodes.join(", "))
+}
+
+/// Whether it is known that the nodes which have purged have no foreign files.
+fn covers_all_files(purge: &CompletedPurge) -> bool {
+    let has_none = |node| {
+        purge
+            .foreign_files
+            .get(node)
+            .is_some_and(|it| it.count == 0)
+    };
+    purge.nodes.iter().all(has_none)
+}
+
+/// A sentence for each place on the cluster's nodes that the purge has not reached.
+pub(super) fn remains(purge: &CompletedPurge) -> Vec<String> {
+    let missing = purge.missing_nodes.iter().map(|node| {
+        format!(
+            "Not purged: node {node} was away, and still has the data. It purges when it returns, and `sterna purge status` then shows \
+             a complete purge. If it is gone for good, remove it and wipe its disk."
+        )
+    });
+    let mut sentences = Vec::from_iter(missing);
+
+    let with_files = purge.foreign_files.iter().filter(|(_, it)| it.count > 0);
+    for (node, files) in with_files {
+        // The paths are quoted as in JSON, so that none can pass for other text.
+        let mut paths = Vec::from_iter(files.paths.iter().map(|it| json!(it).to_string()));
+        let more = files.count.saturating_sub(paths.len());
+        paths.extend((more > 0).then(|| format!("and {more} more")));
+
+        sentences.push(format!(
+            "Not purged: the data directory of node {node} has foreign files, which may have the data until you delete them: {}.",
+            paths.join(", ")
+        ));
+    }
+
+    let unsearched = purge
+        .nodes
+        .iter()
+        .filter(|it| !purge.foreign_files.contains_key(*it));
+    let unsearched = Vec::from_iter(unsearched.map(String::as_str));
+    if !unsearched.is_empty() {
+        sentences.push(format!(
+            "Not checked: whether the data directories of {} have foreign files, because an earlier release took part.",
+            unsearched.join(", ")
+        ));
+    }
+    sentences
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn purge_with(missing: &[&str], foreign: &Value) -> CompletedPurge {
+        let purge = json!({
+            "id": 1, "began_ms": 1, "ended_ms": 2, "nodes": ["us-1"], "unchecked_nodes": [],
+            "missing_nodes": missing, "foreign_files": foreign,
+        });
+        serde_json::from_value(purge).unwrap()
+    }
+
+    #[test]
+    fn a_result_claims_all_files_only_of_nodes_that_have_purged_and_found_no_others() {
+        let none = json!({"us-1": {"count": 0, "paths": []}});
+        let clean = purge_with(&[], &none);
+        assert_eq!(scope(&clean), "all files of the nodes us-1");
+        assert_eq!(remains(&clean), [""; 0]);
+
+        let some = json!({"us-1": {"count": 3, "paths": ["/data/old-\n"]}});
+        for (purge, claim, rest) in [
+            (
+                purge_with(&["us-2"], &none),
+                "us-1, but NOT from us-2",
+                "node us-2 was away",
+            ),
+            (
+                purge_with(&[], &some),
+                "Sterna's own files on",
+                r#""/data/old-\n", and 2 more."#,
+            ),
+            (
+                purge_with(&[], &json!({})),
+                "Sterna's own files on",
+                "Not checked: whether",
+            ),
+        ] {
+            assert!(scope(&purge).contains(claim), "{purge:?}");
+            assert!(remains(&purge)[0].contains(rest), "{purge:?}");
+        }
+    }
 }

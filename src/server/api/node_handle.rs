@@ -1,7 +1,9 @@
 //! The interface of a node for the API: [`Handle`] in production, a node in memory in tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use sterna_storage::{PurgeStep, ScrubStats};
 use crate::node::{
     Account, ChangeProgress, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange,
     NoAnswer, NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, SharedClientStatus,
-    Subscriber, TopologyChangeError, Trackers,
+    Subject, Subscriber, TopologyChangeError, Trackers,
 };
 
 /// [`Handle`] documents the methods.
@@ -119,8 +121,26 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    fn abandon_archives_for(&self, _nodes: BTreeSet<NodeId>) {}
+
     fn purge_files(&self, _id: u64) -> Option<PurgeStep> {
         None
+    }
+
+    fn awaits_purge_confirmation(&self, _id: u64) -> bool {
+        false
+    }
+
+    fn confirm_purge(&self, _id: u64) {}
+
+    fn cancel_purges(&self, _last_id: u64) {}
+
+    fn foreign_files(&self) -> impl Future<Output = io::Result<Vec<PathBuf>>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    fn is_export_only(&self) -> bool {
+        false
     }
 
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send;
@@ -150,7 +170,10 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<PeerAnswer<Bytes>, NoAnswer>> + Send;
 
-    fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send;
+    fn next_question(
+        &self,
+        subject: Subject,
+    ) -> impl Future<Output = Option<IncomingQuestion>> + Send;
 
     fn ask_redis(
         &self,
@@ -304,6 +327,30 @@ impl NodeHandle for Handle {
         Self::purge_files(self, id)
     }
 
+    fn abandon_archives_for(&self, nodes: BTreeSet<NodeId>) {
+        Self::abandon_archives_for(self, nodes);
+    }
+
+    fn awaits_purge_confirmation(&self, id: u64) -> bool {
+        Self::awaits_purge_confirmation(self, id)
+    }
+
+    fn confirm_purge(&self, id: u64) {
+        Self::confirm_purge(self, id);
+    }
+
+    fn cancel_purges(&self, last_id: u64) {
+        Self::cancel_purges(self, last_id);
+    }
+
+    async fn foreign_files(&self) -> io::Result<Vec<PathBuf>> {
+        Self::foreign_files(self).await
+    }
+
+    fn is_export_only(&self) -> bool {
+        Self::is_export_only(self)
+    }
+
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send {
         Self::digests(self)
     }
@@ -335,8 +382,11 @@ impl NodeHandle for Handle {
         Self::ask_about(self, keyspace, target, question, timeout)
     }
 
-    fn next_question(&self) -> impl Future<Output = Option<IncomingQuestion>> + Send {
-        Self::next_question(self)
+    fn next_question(
+        &self,
+        subject: Subject,
+    ) -> impl Future<Output = Option<IncomingQuestion>> + Send {
+        Self::next_question(self, subject)
     }
 
     fn ask_redis(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use sterna_core::{Duration, KeyspaceId, NodeId};
 use sterna_wire::Blob;
 
 use crate::api::{Api, KeyCopy, NodeHandle};
-use crate::node::{NoAnswer, PeerAnswer};
+use crate::node::{NoAnswer, PeerAnswer, Subject};
 
 use super::confinement::Answer;
 use super::credentials::CredentialsReport;
@@ -21,7 +22,7 @@ use super::purge::PurgeQuestion;
 use super::report::{Report, keyspace_reports};
 use super::{Console, State};
 
-/// How many questions a node answers concurrently.
+/// How many questions of one subject a node answers concurrently.
 const CONCURRENT_MAX: usize = 32;
 /// The timeout of the read at a replica.
 const READ_TIME_MAX: Duration = Duration::from_millis(700);
@@ -117,8 +118,15 @@ pub(super) async fn ask<N: NodeHandle, T: DeserializeOwned>(
 
 /// Answers the questions of other nodes for as long as it is polled.
 pub(super) async fn answer_all<N: NodeHandle>(api: Api<N>, state: &State) {
-    let questions = stream::unfold(Arc::new(api), |api| async move {
-        let question = api.node.next_question().await?;
+    let api = Arc::new(api);
+    let answering =
+        [Subject::Cluster, Subject::Keys].map(|it| answer_each(it, Arc::clone(&api), state));
+    join_all(answering).await;
+}
+
+async fn answer_each<N: NodeHandle>(subject: Subject, api: Arc<Api<N>>, state: &State) {
+    let questions = stream::unfold(api, |api| async move {
+        let question = api.node.next_question(subject).await?;
         let api = api.refreshed().map_or(api, Arc::new);
         Some(((question, Arc::clone(&api)), api))
     });
@@ -150,7 +158,7 @@ async fn answer<N: NodeHandle>(
         Question::DiskSpace(id) => without(hidden, DiskReport::new(&api.node, id).await),
         Question::Credentials => encode(&CredentialsReport::new(api)),
         Question::Key(key) => encode(&key.answer(&api.node).await?),
-        Question::Purge(question) => question.answer(&api.node, &state.purge).await,
+        Question::Purge(question) => question.answer(api, &state.purge).await,
         Question::ForgetCommands(erased) => {
             erased.forget(api);
             encode(&())

@@ -435,8 +435,19 @@ impl Handle {
         is_home(self.node()) || peers.any(|peer| peer.is_connected && is_home(peer.peer))
     }
 
-    /// Whether this node leads the topology's partition in the home region.
+    /// Whether this node runs with `--export-only`.
+    pub(crate) fn is_export_only(&self) -> bool {
+        self.warnings().contains_key("export_only")
+    }
+
+    /// Whether this node leads the topology's partition in the home region, and so looks after the cluster.
+    ///
+    /// A node that only exports never does, even if it is the Raft leader: it must leave the cluster and its own files as they are.
     pub(crate) fn leads_metadata(&self, revision: &Revision) -> bool {
+        if self.is_export_only() {
+            return false;
+        }
+
         let topology = self.shared.topology.load();
         let region = topology.region_of(self.node());
         let partition = PartitionId {

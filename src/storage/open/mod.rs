@@ -4,6 +4,7 @@
 
 mod aside;
 mod files;
+mod foreign;
 mod identity;
 mod kept_log;
 mod lost;
@@ -12,6 +13,7 @@ pub(crate) mod recover;
 
 pub(crate) use aside::unused_directories;
 pub use files::StoreFiles;
+pub(crate) use foreign::foreign_files;
 pub(crate) use identity::StoreIdent;
 pub use lost::remember_strong;
 pub use options::{StoreOptions, WhenDamaged};

@@ -297,6 +297,8 @@ impl Purge<'_> {
         let data = &self.store.shared.data_dir;
 
         for path in watched(DiskCall::Background, || unused_directories(data))? {
+            self.await_confirmation()?;
+
             let name = real_path(&path);
             let failed = |error: io::Error| {
                 io::Error::new(
@@ -311,6 +313,17 @@ impl Purge<'_> {
         Ok(watched(DiskCall::Background, || {
             file::sync_directory(data)
         })?)
+    }
+
+    /// Waits until the node has asked the cluster whether the purge still runs.
+    fn await_confirmation(&self) -> Step {
+        let order = &self.store.shared.purge;
+        lock(order).ask_for_confirmation();
+
+        while !lock(order).is_confirmed(self.id) {
+            self.pause(POLL_PAUSE)?;
+        }
+        Ok(())
     }
 
     fn await_room(&self, bytes: u64) -> Step {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -32,10 +33,12 @@ use super::stagers::Stagers;
 use super::state::{Counters, ScrubStats, StoreState};
 use super::writer::{WriteRequest, WriterThread};
 use crate::database::{Pins, SnapshotPublisher};
-use crate::disk::{DataDir, DataState, DiskSilence, Error, STORE, mark, real_path, release};
+use crate::disk::{
+    DataDir, DataState, DiskCall, DiskSilence, Error, STORE, mark, real_path, release, watched,
+};
 use crate::lsm::Throttle;
 use crate::mutex::lock;
-use crate::open::{StoreFiles, StoreOptions, recover};
+use crate::open::{StoreFiles, StoreOptions, foreign_files, recover};
 use crate::raft_log::ArchiveFiles;
 use crate::threads::{DisposalThread, Queue, Threads, Watchdog};
 
@@ -392,6 +395,32 @@ impl Store {
         let step = lock(&self.shared.purge).renew(id);
         self.purge.send(());
         step
+    }
+
+    /// Whether that purge is about to delete a store that was set aside, and waits for [`Self::confirm_purge`].
+    pub fn awaits_purge_confirmation(&self, id: u64) -> bool {
+        lock(&self.shared.purge).awaits_confirmation(id)
+    }
+
+    /// Allows the one deletion that the purge has asked for. The caller must have learned since then that the purge still runs.
+    pub fn confirm_purge(&self, id: u64) {
+        lock(&self.shared.purge).confirm(id);
+    }
+
+    /// Stops the work on a purge with this id or a lower one. After this call, it begins to delete no store.
+    pub fn cancel_purges(&self, last_id: u64) {
+        let had_work = lock(&self.shared.purge).cancel(last_id);
+        if had_work {
+            tracing::info!("the purge is cancelled, so this store stops replacing its files");
+        }
+    }
+
+    /// The files and folders in the data directory that are not the node's own, and that a purge leaves alone. Blocks.
+    pub fn foreign_files(&self) -> io::Result<Vec<PathBuf>> {
+        let data = &self.shared.data_dir;
+        let found = watched(DiskCall::Background, || foreign_files(data))?;
+
+        Ok(found.iter().map(|it| real_path(it)).collect())
     }
 
     /// Completes the queued work and ends the threads; blocks. Meanwhile the events must be received, or their receiver be dropped.

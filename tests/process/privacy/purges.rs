@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use serde_json::Value;
+
 use super::{await_completion, await_purges, await_wait, begin_purge, in_files, marker, redis};
 use crate::harness::{
     ProcessCluster, assert_has, seeded_rng, topology, until, with_ports, without,
@@ -18,6 +20,7 @@ async fn a_purge_names_what_it_waits_for_and_what_it_has_not_checked() {
     fs::create_dir(&aside).unwrap();
     fs::write(aside.join("table"), &name[0]).unwrap();
     cluster.write("data-eu-1/raft-log-0000002a.tar", "an operator's file");
+    fs::create_dir_all(cluster.path("data-us-2/old-Ab3xYz/store")).unwrap();
 
     // It is taken back during a cut.
     cluster.retry("us-1", "purge cancel").await;
@@ -52,8 +55,12 @@ async fn a_purge_names_what_it_waits_for_and_what_it_has_not_checked() {
         &[
             "nodes: us-1, us-2, us-3, eu-1.",
             "Not checked: the disks of the removed nodes us-4",
+            "none of Sterna's own files",
+            "data-eu-1/raft-log-0000002a.tar\".",
+            "data-us-2/old-Ab3xYz\".",
         ],
     );
+    assert_eq!(status.matches("has foreign files").count(), 2, "{status}");
     assert_eq!(in_files(&cluster, &name), []);
     assert!(!aside.exists());
 }
@@ -118,4 +125,155 @@ async fn the_name_of_a_deleted_key_goes_even_if_the_writer_of_its_expiry_has_los
     let id = begin_purge(&cluster, "us-1").await;
     await_completion(&cluster, "us-1", id).await;
     assert_eq!(in_files(&cluster, &name), []);
+}
+
+/// What the node `at` says about a node.
+fn health(cluster: &ProcessCluster, at: &str, node: &str) -> Value {
+    let list = cluster.get(at, "nodes");
+    let mut nodes = list["nodes"].as_array().unwrap().iter();
+    nodes.find(|it| it["name"] == node).unwrap().clone()
+}
+
+/// Starts nodes that delete a moved replica after a second, since a purge waits for that.
+fn start_without_grace(cluster: &mut ProcessCluster, nodes: &[impl AsRef<str>]) {
+    for node in nodes {
+        let mut serve = cluster.serve(node.as_ref());
+        serve.env("STERNA_BENCH_DELETE_AFTER_SECONDS", "1");
+        cluster.spawn(node.as_ref(), serve);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return() {
+    let text = format!("out_after_s = 10\n{}", topology("dead", &[("us", 4)]));
+    let mut cluster = ProcessCluster::new(&text);
+    let nodes = cluster.nodes();
+    start_without_grace(&mut cluster, &nodes);
+    cluster.ready_all(&nodes).await;
+
+    // With so many keys, each node has some.
+    let mut rng = seeded_rng();
+    let names = Vec::from_iter(std::iter::repeat_with(|| marker(&mut rng)).take(12));
+    for name in &names {
+        cluster.retry("us-1", &format!("put {name} 1")).await;
+    }
+
+    // The first node is replaced. The second cannot be, so the others archive their logs for it.
+    cluster.kill(&["us-4"]);
+    until("us-4 is replaced", async || {
+        let list = cluster.get("us-1", "nodes");
+        let mut spares = list["spares"].as_array().unwrap().iter();
+        health(&cluster, "us-1", "us-4")["out"] == true && spares.all(|it| it["lacking"] == 0)
+    })
+    .await;
+    cluster.succeed("us-1", "node may-stop us-3 --wait 1m");
+    cluster.kill(&["us-3"]);
+    for name in &names {
+        cluster.retry("us-1", &format!("delete {name}")).await;
+    }
+
+    assert_has(
+        &cluster.expect(1, "us-2", "purge --wait 80s"),
+        &[
+            "no file of these nodes: us-1, us-2.",
+            "node us-3 was away",
+            "node us-4 was away",
+        ],
+    );
+    assert_has(
+        &cluster.succeed("us-1", "purge status"),
+        &["without some nodes", "No purge has been completed"],
+    );
+
+    // Only the disks of the dead nodes still have the names.
+    let dead = ["us-3", "us-4"];
+    assert_ne!(in_files(&cluster, &names), []);
+    let paths =
+        dead.map(|it| [format!("data-{it}"), format!("away-{it}")].map(|it| cluster.path(&it)));
+    for [data, away] in &paths {
+        fs::rename(data, away).unwrap();
+    }
+    assert_eq!(in_files(&cluster, &names), []);
+    for [data, away] in &paths {
+        fs::rename(away, data).unwrap();
+    }
+
+    start_without_grace(&mut cluster, &dead);
+    await_purges(&cluster, "us-1", "all nodes have purged", |it| {
+        it["completed"][0].is_object() && it["partial"].is_null()
+    })
+    .await;
+    assert_eq!(in_files(&cluster, &names), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_can_be_cancelled_in_every_stage() {
+    let mut cluster = ProcessCluster::launch(&topology("cancel", &[("us", 3)])).await;
+    cluster.retry("us-1", "put key first").await;
+
+    let cancel_in = async |cluster: &ProcessCluster, stage: &str, wait: &str| {
+        begin_purge(cluster, "us-1").await;
+        await_purges(cluster, "us-1", wait, |it| {
+            it["running"]["stage"] == stage && it["running"]["waiting"].to_string().contains(wait)
+        })
+        .await;
+
+        assert_has(
+            &cluster.succeed("us-1", "purge cancel"),
+            &["No purge is running", "No purge has been completed"],
+        );
+    };
+
+    // A file is no directory, so its deletion fails. That holds the purge at its very last step.
+    cluster.write("data-us-2/store.damaged-1", "");
+    cancel_in(&cluster, "files", "node us-2 will try again").await;
+    assert_has(
+        &cluster.log("us-2"),
+        &["this store stops replacing its files"],
+    );
+
+    cluster.kill(&["us-3"]);
+    cancel_in(&cluster, "logs", "node us-3 does not answer").await;
+
+    // After a write, the first stage gives the readers of the change feed some seconds.
+    cluster.retry("us-1", "put key value").await;
+    cancel_in(&cluster, "state", "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_only_exports_neither_purges_nor_heals() {
+    let text = format!(
+        "out_after_s = 10\n{}",
+        topology("export", &[("us", 1), ("eu", 4)])
+    );
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.retry("us-1", "put key value").await;
+
+    // The nodes refuse this until the cluster is founded.
+    for node in ["us-1", "eu-1"] {
+        cluster.retry(node, "purge cancel").await;
+    }
+
+    // It is the only node of the home region, so both would be up to it.
+    cluster.kill(&["us-1", "eu-4"]);
+    let aside = cluster.path("data-us-1/store.damaged-1");
+    fs::create_dir(&aside).unwrap();
+    cluster.options = "--export-only";
+    cluster.start("us-1");
+
+    begin_purge(&cluster, "eu-1").await;
+    assert_has(&cluster.expect(2, "us-1", "purge"), &["--export-only"]);
+
+    until("eu-4 is overdue", async || {
+        health(&cluster, "eu-1", "eu-4")["down_for_s"].as_f64() >= Some(14.0)
+    })
+    .await;
+    assert_eq!(health(&cluster, "eu-1", "eu-4")["out"], false);
+    assert!(!cluster.log("us-1").contains("is out"));
+
+    assert_has(
+        &cluster.succeed("eu-1", "purge status"),
+        &["has yet to take the lead"],
+    );
+    assert!(aside.exists());
 }

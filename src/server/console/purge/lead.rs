@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use sterna_consensus::LogIndex;
-use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
+use sterna_core::{Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 use sterna_placement::{Keyspace, Topology};
-use sterna_wire::purge::{CompletedPurge, PurgeProgress, PurgeStage, PurgeWait};
+use sterna_wire::purge::{CompletedPurge, ForeignFiles, PurgeProgress, PurgeStage, PurgeWait};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Error, NodeHandle};
 use crate::console::Console;
 
+use super::absence::{Absences, patience};
 use super::nodes::{Unfinished, purge_files, purge_logs};
 use super::record::{Record, Running};
 use super::release::{Indexes, Release};
@@ -30,11 +31,19 @@ struct Released {
     partitions: BTreeMap<u16, Indexes>,
 }
 
+/// What each node has answered in one round.
+type Answers = Vec<(NodeId, Result<(), Unfinished>)>;
+
+/// The nodes that have replaced their files, each with its foreign files if it has looked for them.
+type Purged = BTreeMap<NodeId, Option<ForeignFiles>>;
+
 /// The purge that this node leads.
 pub(super) struct Lead<N> {
     console: Console<N>,
     purge: Running,
     calls: Semaphore,
+    led_since: Instant,
+    absences: Absences,
 }
 
 impl<N: NodeHandle> Lead<N> {
@@ -43,31 +52,60 @@ impl<N: NodeHandle> Lead<N> {
             console: console.with_api(console.api.clone()),
             purge,
             calls: Semaphore::new(CONCURRENT_CALLS),
+            led_since: Instant::now(),
+            absences: Absences::default(),
         }
     }
 
-    /// Returns when the purge is complete, or if the home region cannot note a stage.
+    /// Returns when the purge has ended, or if the home region cannot note a stage.
     pub(super) async fn run(mut self) -> Result<(), Error> {
-        let Running { id, began_ms, .. } = self.purge;
+        let id = self.purge.id;
 
         if !self.purge.is_released {
-            self.release_replicas().await;
-            Record::change(&self.console.api, |it| it.on_released(id)).await?;
+            let skipped = self.release_replicas().await;
+            Record::change(&self.console.api, |it| it.on_released(id, &skipped)).await?;
+            self.purge.skipped = skipped;
         }
-        self.replace_files().await;
 
-        let api = &self.console.api;
-        let completed = CompletedPurge {
-            id,
-            began_ms,
-            ended_ms: api.node.now().0 / 1000,
-            nodes: api.topology.nodes().map(|it| it.name.clone()).collect(),
-            unchecked_nodes: api.node.revision().removed.iter().cloned().collect(),
-        };
-        Record::change(api, |it| it.on_completed(&completed)).await?;
+        let purged = self.replace_files().await;
+        let result = self.result(purged);
+        Record::change(&self.console.api, |it| it.on_completed(&result)).await?;
 
-        tracing::info!(id, "the purge is complete");
+        if result.is_complete() {
+            tracing::info!(id, "the purge is complete");
+        } else {
+            let missing = result.missing_nodes.join(", ");
+            tracing::warn!(
+                id,
+                missing,
+                "the purge has ended without some nodes, which still have deleted data"
+            );
+        }
         Ok(())
+    }
+
+    fn result(&self, mut purged: Purged) -> CompletedPurge {
+        let api = &self.console.api;
+        let mut result = CompletedPurge {
+            id: self.purge.id,
+            began_ms: self.purge.began_ms,
+            ended_ms: api.node.now().0 / 1000,
+            unchecked_nodes: api.node.revision().removed.iter().cloned().collect(),
+            ..CompletedPurge::default()
+        };
+
+        for node in api.topology.nodes() {
+            let Some(foreign) = purged.remove(&node.id) else {
+                result.missing_nodes.push(node.name.clone());
+                continue;
+            };
+
+            result.nodes.push(node.name.clone());
+            result
+                .foreign_files
+                .extend(foreign.map(|it| (node.name.clone(), it)));
+        }
+        result
     }
 
     /// Returns the epoch that the topology belongs to. If the topology is newer, nodes answer with another epoch.
@@ -79,11 +117,11 @@ impl<N: NodeHandle> Lead<N> {
         epoch
     }
 
-    /// Waits until no replica has the deleted data in its state or its log.
+    /// Waits until no replica has the deleted data in its state or its log. Returns the nodes that were left out, because they are away.
     ///
     /// All nodes must say so in one round and with one epoch. Otherwise a replica could be copied from a node that has not answered yet
     /// to one that has.
-    async fn release_replicas(&mut self) {
+    async fn release_replicas(&mut self) -> BTreeSet<NodeId> {
         let mut released: BTreeMap<KeyspaceId, Released> = BTreeMap::new();
         let mut refreshed_at = Instant::now();
 
@@ -105,8 +143,8 @@ impl<N: NodeHandle> Lead<N> {
                 let done = join_all(pending.into_iter().map(|it| self.release_keyspace(it))).await;
                 released.extend(done.into_iter().flatten());
                 continue;
-            } else if self.purge_logs(&released, epoch).await {
-                return;
+            } else if let Some(skipped) = self.purge_logs(&released, epoch).await {
+                return skipped;
             } else if refreshed_at.elapsed() > REFRESH_EVERY {
                 self.lower_indexes(&mut released).await;
                 refreshed_at = Instant::now();
@@ -172,8 +210,12 @@ impl<N: NodeHandle> Lead<N> {
         }
     }
 
-    /// Asks all nodes once. Returns whether all are done.
-    async fn purge_logs(&self, released: &BTreeMap<KeyspaceId, Released>, epoch: u64) -> bool {
+    /// Asks all nodes once. If none is awaited any more, returns those that are left out.
+    async fn purge_logs(
+        &mut self,
+        released: &BTreeMap<KeyspaceId, Released>,
+        epoch: u64,
+    ) -> Option<BTreeSet<NodeId>> {
         let (console, topology) = (&self.console, &*self.console.api.topology);
 
         let mut questions = Vec::new();
@@ -185,43 +227,80 @@ impl<N: NodeHandle> Lead<N> {
                 questions.push(async move { (node.id, answer.await) });
             }
         }
-        self.note_answers(PurgeStage::Logs, join_all(questions).await)
+        let mut answers = join_all(questions).await;
+
+        let skipped = self.leave_out_absent(&mut answers);
+        self.note_answers(PurgeStage::Logs, answers)
+            .then_some(skipped)
     }
 
-    /// Waits until each node has replaced its files. One that joins meanwhile takes part.
-    async fn replace_files(&mut self) {
-        let mut done = BTreeSet::new();
+    /// Waits until each node has replaced its files, or is left out. One that joins meanwhile takes part.
+    async fn replace_files(&mut self) -> Purged {
+        let mut purged = Purged::new();
+        let mut missing = self.purge.skipped.clone();
 
         loop {
             self.refresh();
-            let (console, id, done_before) = (&self.console, self.purge.id, &done);
-            let questions = console.api.topology.nodes().map(|node| async move {
-                if done_before.contains(&node.id) {
-                    return (node.id, Ok(()));
-                }
-                (node.id, purge_files(console, node.id, id).await)
-            });
-            let answers = join_all(Vec::from_iter(questions)).await;
+            let mut answers = self.ask_stores(&mut purged, &missing).await;
 
-            done.extend(
-                answers
-                    .iter()
-                    .filter(|(_, it)| it.is_ok())
-                    .map(|(node, _)| *node),
-            );
+            // A node that has left only in this stage has a clean state, so it can go on if it returns in time.
+            missing = self.leave_out_absent(&mut answers);
+            missing.extend(&self.purge.skipped);
+
             if self.note_answers(PurgeStage::Files, answers) {
-                return;
+                return purged;
             }
             sleep(POLL_PAUSE).await;
         }
     }
 
+    /// Asks each node once that has yet to replace its files, and adds those to `purged` that are done.
+    async fn ask_stores(&self, purged: &mut Purged, missing: &BTreeSet<NodeId>) -> Answers {
+        let (console, id) = (&self.console, self.purge.id);
+        let nodes = console.api.topology.nodes().map(|it| it.id);
+        let nodes = nodes.filter(|it| !self.purge.skipped.contains(it));
+        let (done, pending): (Vec<_>, Vec<_>) = nodes.partition(|it| purged.contains_key(it));
+
+        let questions = pending
+            .iter()
+            .map(|it| purge_files(console, *it, id, missing));
+        let replies = join_all(Vec::from_iter(questions)).await;
+
+        let mut answers = Answers::from_iter(done.into_iter().map(|it| (it, Ok(()))));
+        for (node, reply) in pending.into_iter().zip(replies) {
+            let answer = reply.map(|foreign| _ = purged.insert(node, foreign));
+            answers.push((node, answer));
+        }
+        answers
+    }
+
+    /// Removes the answers of the nodes that have been absent for too long, and returns these nodes.
+    fn leave_out_absent(&mut self, answers: &mut Answers) -> BTreeSet<NodeId> {
+        let mut left_out = BTreeSet::new();
+        if !self.console.api.supports(Feature::PartialPurges) {
+            return left_out;
+        }
+
+        let (topology, now) = (&self.console.api.topology, self.led_since.elapsed());
+        for (node, answer) in &mut *answers {
+            let Some(absence) = answer.as_mut().err().filter(|it| it.is_absent) else {
+                self.absences.on_present(*node);
+                continue;
+            };
+
+            let limit = patience(topology.out.contains(node), topology.out_after);
+            absence.mention_patience(limit);
+            if self.absences.on_absent(*node, now) >= limit {
+                left_out.insert(*node);
+            }
+        }
+
+        answers.retain(|(node, _)| !left_out.contains(node));
+        left_out
+    }
+
     /// Returns whether all nodes are done.
-    fn note_answers(
-        &self,
-        stage: PurgeStage,
-        answers: Vec<(NodeId, Result<(), Unfinished>)>,
-    ) -> bool {
+    fn note_answers(&self, stage: PurgeStage, answers: Answers) -> bool {
         let count = answers.len().max(1) as u64;
         let (mut sum, mut waits) = (0, Vec::new());
 

@@ -2,6 +2,7 @@
 //!
 //! The node that leads the topology in the home region leads the purge. It is here because it asks all nodes.
 
+mod absence;
 mod board;
 mod lead;
 mod nodes;
@@ -10,18 +11,19 @@ mod release;
 
 use std::convert::Infallible;
 
-use futures_util::future::select_ok;
-use sterna_core::{Duration, Wall};
+use futures_util::future::{join_all, select_ok};
+use sterna_core::{Duration, NodeId, Wall};
 use sterna_wire::purge::{PurgeProgress, PurgeStage, PurgeWait, Purges, RunningPurge};
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, Error, NodeHandle};
+use crate::api::{Api, Error, ErrorKind, NodeHandle};
 
 use super::Console;
 
 pub(super) use board::Board;
 use lead::Lead;
 pub(super) use nodes::PurgeQuestion;
+use nodes::is_present;
 use record::{Record, Running};
 
 /// How often a node looks whether it must lead a purge.
@@ -33,6 +35,10 @@ const LEAD_GRACE: Duration = Duration::from_secs(10);
 pub(crate) async fn request<N: NodeHandle>(console: &Console<N>) -> Result<Purges, Error> {
     let api = &console.api;
     api.require_purges()?;
+    if api.node.is_export_only() {
+        let message = "nothing happened: this node runs with --export-only, and so leaves its files as they are. Ask another node";
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    }
 
     let record = Record::change(api, |it| it.request(now_ms(api))).await?;
     Ok(describe(console, record).await)
@@ -40,10 +46,26 @@ pub(crate) async fn request<N: NodeHandle>(console: &Console<N>) -> Result<Purge
 
 /// Stops the running purge, and the one that waits for it.
 pub(crate) async fn cancel<N: NodeHandle>(console: &Console<N>) -> Result<Purges, Error> {
-    console.api.require_purges()?;
+    let api = &console.api;
+    api.require_purges()?;
 
-    let record = Record::change(&console.api, Record::cancel).await?;
+    let record = Record::change(api, |it| it.cancel(now_ms(api))).await?;
+
+    let nodes = api.topology.nodes();
+    let cancels = nodes.map(|it| cancel_store(console, it.id, record.last_id));
+    join_all(Vec::from_iter(cancels)).await;
+
     Ok(describe(console, record).await)
+}
+
+/// A store that misses this stops when its order runs out. It deletes no store until then, because it asks the home region first.
+async fn cancel_store<N: NodeHandle>(console: &Console<N>, node: NodeId, last_id: u64) {
+    let answer = PurgeQuestion::Cancel(last_id).ask::<_, ()>(console, node);
+
+    if let Err(cause) = answer.await {
+        let name = console.api.topology.node(node).map_or("?", |it| &it.name);
+        tracing::info!(%cause, "node {name} has not confirmed that the purge is cancelled");
+    }
 }
 
 /// The purges as this region knows them, which may be a moment behind the home region.
@@ -54,7 +76,7 @@ pub(crate) async fn status<N: NodeHandle>(console: &Console<N>) -> Result<Purges
 
 async fn describe<N: NodeHandle>(console: &Console<N>, record: Record) -> Purges {
     let mut running = None;
-    if let Some(purge) = record.running {
+    if let Some(purge) = &record.running {
         running = Some(RunningPurge {
             id: purge.id,
             began_ms: purge.began_ms,
@@ -67,11 +89,12 @@ async fn describe<N: NodeHandle>(console: &Console<N>, record: Record) -> Purges
         running,
         queued: record.queued,
         completed: record.completed,
+        partial: record.partial,
         every_s: console.api.topology.purge_every.map(|it| it.as_secs()),
     }
 }
 
-async fn progress<N: NodeHandle>(console: &Console<N>, purge: Running) -> PurgeProgress {
+async fn progress<N: NodeHandle>(console: &Console<N>, purge: &Running) -> PurgeProgress {
     let revision = console.api.node.revision();
     let home = console.api.topology.region(revision.home());
 
@@ -105,16 +128,17 @@ async fn progress<N: NodeHandle>(console: &Console<N>, purge: Running) -> PurgeP
 
 /// Keeps the metric of the last purge, and leads purges while that is up to this node, for as long as it is polled.
 pub(super) async fn run<N: NodeHandle>(console: &Console<N>) -> Infallible {
-    let (api, board) = (&console.api, &console.state.purge);
+    let board = &console.state.purge;
     let mut watch = Watch::default();
 
     loop {
-        let Some(purge) = watch.next(api).await else {
+        let Some(purge) = watch.next(console).await else {
             continue;
         };
-        let is_over = async { while watch.next(api).await.is_some_and(|it| it.id == purge.id) {} };
+        let id = purge.id;
+        let is_over = async { while watch.next(console).await.is_some_and(|it| it.id == id) {} };
 
-        board.lead(Some(purge.id));
+        board.lead(Some(id));
         tokio::select! {
             result = Lead::new(console, purge).run() => {
                 if let Err(error) = result {
@@ -139,8 +163,9 @@ struct Watch {
 }
 
 impl Watch {
-    /// After a pause, returns the purge that this node should lead. Begins a regular one if that is due.
-    async fn next<N: NodeHandle>(&mut self, api: &Api<N>) -> Option<Running> {
+    /// After a pause, returns the purge that this node should lead. Begins one if that is due, or if a missing node has returned.
+    async fn next<N: NodeHandle>(&mut self, console: &Console<N>) -> Option<Running> {
+        let api = &console.api;
         sleep(POLL_PAUSE).await;
         api.require_purges().ok()?;
 
@@ -170,8 +195,29 @@ impl Watch {
             };
             self.record = Record::change(api, begin).await.ok()?;
         }
-        self.record.running
+
+        if let Some(node) = returned_node(console, &self.record).await {
+            let begin = |record: &mut Record| record.on_returned(&node, now_ms(api));
+            self.record = Record::change(api, begin).await.ok()?;
+        }
+        self.record.running.clone()
     }
+}
+
+/// A node that the last purge has lacked, and that would take part now.
+async fn returned_node<N: NodeHandle>(console: &Console<N>, record: &Record) -> Option<String> {
+    let topology = console.api.node.topology();
+    let awaited = record.awaited_nodes(now_ms(&console.api)).iter();
+    let awaited = Vec::from_iter(awaited.filter_map(|it| topology.node_named(it)));
+
+    let questions = awaited.iter().map(|it| is_present(console, it.id));
+    let answers = join_all(Vec::from_iter(questions)).await;
+
+    let (node, _) = awaited
+        .into_iter()
+        .zip(answers)
+        .find(|(_, is_back)| *is_back)?;
+    Some(node.name.clone())
 }
 
 fn now_ms<N: NodeHandle>(api: &Api<N>) -> u64 {

@@ -1,24 +1,29 @@
 //! The stages of a purge in which each node takes part: its replicas shorten their logs, and then its store replaces its files.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sterna_consensus::LogIndex;
 use sterna_core::node::UnpurgedReplicas;
-use sterna_core::{Duration, NodeId, PartitionId};
+use sterna_core::{Duration, Feature, NodeId, PartitionId};
 use sterna_placement::Topology;
 use sterna_storage::PurgeStep;
-use sterna_wire::purge::PurgeWait;
+use sterna_wire::purge::{ForeignFiles, PurgeWait};
 use tokio::time::timeout;
 
-use crate::api::NodeHandle;
+use crate::api::{Api, NodeHandle};
 use crate::console::Console;
 use crate::console::questions::{Question, ask, encode};
 use crate::node::NoAnswer;
 
 use super::Board;
+use super::record::Record;
 
 /// The event loop looks for the question only a few times a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node names so many of its foreign files. The record of purges keeps those of all nodes in one value.
+const FOREIGN_PATHS_MAX: usize = 5;
 
 /// What nodes ask each other about a purge. No question and no answer has the data of a client.
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,21 +35,41 @@ pub(in crate::console) enum PurgeQuestion {
     Files(u64),
     /// Gets the progress of the purge with this id, if the node leads it.
     Progress(u64),
+    /// [`Self::Files`] in a purge that goes on without these nodes. Since cluster version 12.
+    FilesWithout(u64, BTreeSet<NodeId>),
+    /// Gets [`ForeignFiles`]. Release 0.6.0 answers that it does not know the question.
+    ForeignFiles,
+    /// Has the store stop its work on the purges up to this id. Release 0.6.0 answers that it does not know the question.
+    Cancel(u64),
 }
 
 impl PurgeQuestion {
-    pub(in crate::console) async fn answer(
+    pub(in crate::console) async fn answer<N: NodeHandle>(
         self,
-        node: &impl NodeHandle,
+        api: &Api<N>,
         board: &Board,
     ) -> Result<Bytes, String> {
+        let node = &api.node;
+        if node.is_export_only() {
+            return Err("it runs with --export-only".to_owned());
+        }
+
         match self {
             Self::Logs(indexes) => {
                 let unpurged = node.purge_logs(indexes.into_iter().collect());
                 let unpurged = timeout(ANSWER_TIMEOUT, unpurged).await.ok().flatten();
                 encode(&unpurged.ok_or("it is stopping")?)
             }
-            Self::Files(id) => encode(&node.purge_files(id)),
+            Self::Files(id) => encode(&advance_store(api, id).await?),
+            Self::FilesWithout(id, missing) => {
+                node.abandon_archives_for(missing);
+                encode(&advance_store(api, id).await?)
+            }
+            Self::ForeignFiles => encode(&list_foreign_files(node).await?),
+            Self::Cancel(last_id) => {
+                node.cancel_purges(last_id);
+                encode(&())
+            }
             Self::Progress(id) => encode(&board.progress(id).ok_or("it does not lead the purge")?),
         }
     }
@@ -59,26 +84,81 @@ impl PurgeQuestion {
     }
 }
 
+/// Has this node's store work on a purge, and returns how far it is.
+///
+/// The question proves little, because its sender may have missed a cancel. So the home region decides whether a store may be deleted.
+async fn advance_store<N: NodeHandle>(api: &Api<N>, id: u64) -> Result<Option<PurgeStep>, String> {
+    let step = api.node.purge_files(id);
+    if step.is_none() || !api.node.awaits_purge_confirmation(id) {
+        return Ok(step);
+    }
+
+    let home = api.node.revision().home();
+    let (record, _) = Record::read(api, Some(home)).await.map_err(|error| {
+        format!(
+            "it cannot make sure that the purge still runs: {}",
+            error.message
+        )
+    })?;
+
+    if record.running.is_some_and(|it| it.id == id) {
+        api.node.confirm_purge(id);
+    } else {
+        api.node.cancel_purges(id);
+    }
+    Ok(step)
+}
+
+async fn list_foreign_files(node: &impl NodeHandle) -> Result<ForeignFiles, String> {
+    let found = node.foreign_files().await;
+    let found = found.map_err(|error| format!("it cannot list its data directory: {error}"))?;
+
+    let named = found.iter().take(FOREIGN_PATHS_MAX);
+    Ok(ForeignFiles {
+        count: found.len(),
+        paths: named.map(|it| it.display().to_string()).collect(),
+    })
+}
+
 /// What keeps a node from the end of a stage.
 pub(super) struct Unfinished {
     pub(super) percent: u64,
+    /// Whether the node takes no part at all, as opposed to being busy.
+    pub(super) is_absent: bool,
     why: String,
 }
 
 impl Unfinished {
     fn new(percent: u64, why: impl Into<String>) -> Self {
         let why = why.into();
-        Self { percent, why }
+        Self {
+            percent,
+            is_absent: false,
+            why,
+        }
     }
 
     fn of_silence(cause: &NoAnswer) -> Self {
-        match cause {
-            NoAnswer::Unreachable => Self::new(
-                0,
-                "does not answer: start it, or remove it from the topology if it is gone for good",
-            ),
-            NoAnswer::Failed(_) => Self::new(0, format!("cannot take part: {cause}")),
+        let why = match cause {
+            NoAnswer::Unreachable => {
+                "does not answer: start it, or remove it from the topology if it is gone for good"
+                    .to_owned()
+            }
+            NoAnswer::Failed(_) => format!("cannot take part: {cause}"),
+        };
+        Self {
+            percent: 0,
+            is_absent: true,
+            why,
         }
+    }
+
+    pub(super) fn mention_patience(&mut self, patience: Duration) {
+        let seconds = patience.as_secs();
+        self.why = format!(
+            "{} (after {seconds} s, the others go on without it)",
+            self.why
+        );
     }
 
     pub(super) fn into_wait(self, topology: &Topology, node: NodeId) -> PurgeWait {
@@ -120,16 +200,30 @@ pub(super) async fn purge_logs<N: NodeHandle>(
     Err(Unfinished::new(0, why))
 }
 
-/// Succeeds if the node has replaced its files for this purge.
+/// Whether a node would take part in a purge now. Without any entries, the question has no effect.
+pub(super) async fn is_present<N: NodeHandle>(console: &Console<N>, node: NodeId) -> bool {
+    let answer = PurgeQuestion::Logs(Vec::new()).ask::<_, UnpurgedReplicas>(console, node);
+    answer.await.is_ok()
+}
+
+/// Succeeds if the node has replaced its files for this purge, which goes on without the `missing` nodes.
+///
+/// Returns its foreign files, or `None` if it runs a release that does not look for them.
 pub(super) async fn purge_files<N: NodeHandle>(
     console: &Console<N>,
     node: NodeId,
     id: u64,
-) -> Result<(), Unfinished> {
-    let answer = PurgeQuestion::Files(id).ask(console, node).await;
+    missing: &BTreeSet<NodeId>,
+) -> Result<Option<ForeignFiles>, Unfinished> {
+    let question = if missing.is_empty() {
+        PurgeQuestion::Files(id)
+    } else {
+        PurgeQuestion::FilesWithout(id, missing.clone())
+    };
+    let answer = question.ask(console, node).await;
 
     Err(match answer.map_err(|it| Unfinished::of_silence(&it))? {
-        Some(PurgeStep::Done) => return Ok(()),
+        Some(PurgeStep::Done) => return foreign_files(console, node).await,
         None => Unfinished::new(0, "has replicas that are not complete"),
         Some(PurgeStep::Logs) => Unfinished::new(0, "is replacing its logs"),
         Some(PurgeStep::Tables(percent)) => {
@@ -141,4 +235,20 @@ pub(super) async fn purge_files<N: NodeHandle>(
         }
         Some(PurgeStep::Failed(cause)) => Unfinished::new(0, format!("will try again: {cause}")),
     })
+}
+
+async fn foreign_files<N: NodeHandle>(
+    console: &Console<N>,
+    node: NodeId,
+) -> Result<Option<ForeignFiles>, Unfinished> {
+    let may_run_earlier_release = !console.api.supports(Feature::PartialPurges);
+
+    match PurgeQuestion::ForeignFiles.ask(console, node).await {
+        Ok(files) => Ok(Some(files)),
+        Err(NoAnswer::Failed(cause)) if may_run_earlier_release => {
+            tracing::info!(%cause, "a node does not name its foreign files");
+            Ok(None)
+        }
+        Err(cause) => Err(Unfinished::of_silence(&cause)),
+    }
 }

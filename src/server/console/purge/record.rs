@@ -1,8 +1,10 @@
 //! What the cluster remembers of its purges. The home region decides, with conditional writes, as it does about the topology.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use sterna_core::{
-    Condition, Data, Denied, Duration, Etag, Outcome, ReadWhat, RegionId, Write, WriteOp,
+    Condition, Data, Denied, Duration, Etag, NodeId, Outcome, ReadWhat, RegionId, Write, WriteOp,
 };
 use sterna_wire::purge::CompletedPurge;
 
@@ -12,6 +14,9 @@ use crate::api::{Api, Error, ErrorKind, MetadataKey, NodeHandle, millis};
 const COMPLETED_MAX: usize = 8;
 /// A regular purge that is due begins so long after the beginning of one that was cancelled.
 const RETRY_AFTER: Duration = Duration::from_hours(1);
+/// A purge for a returned node begins so long after a cancel, or after another such purge that has reached none of the missing nodes.
+/// Otherwise a node that keeps failing would have all others rewrite their files without end.
+const FOLLOW_UP_PAUSE: Duration = Duration::from_hours(1);
 
 /// It is stored as JSON, so that later releases can add fields.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -21,16 +26,25 @@ pub(super) struct Record {
     pub(super) running: Option<Running>,
     pub(super) queued: Option<u64>,
     pub(super) completed: Vec<CompletedPurge>,
+    /// The last purge that has ended, if it lacked nodes. Since cluster version 12.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) partial: Option<CompletedPurge>,
+    /// Before this time, the return of one of those nodes begins no purge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    follow_up_from_ms: Option<u64>,
     first_began_ms: Option<u64>,
     last_began_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) id: u64,
     pub(super) began_ms: u64,
     /// All replicas have let go of the deleted data, so only files are left.
     pub(super) is_released: bool,
+    /// The nodes whose replicas have not, because they were away. New files would not help them. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) skipped: BTreeSet<NodeId>,
 }
 
 impl Record {
@@ -52,14 +66,39 @@ impl Record {
                 id,
                 began_ms: now_ms,
                 is_released: false,
+                skipped: BTreeSet::new(),
             });
             self.first_began_ms.get_or_insert(now_ms);
             self.last_began_ms = Some(now_ms);
         }
     }
 
-    pub(super) fn cancel(&mut self) {
+    /// The missing nodes of an earlier purge stay due, because a receipt may have promised that they purge.
+    pub(super) fn cancel(&mut self, now_ms: u64) {
+        if self.running.is_some() && self.partial.is_some() {
+            self.pause_follow_ups(now_ms);
+        }
         (self.running, self.queued) = (None, None);
+    }
+
+    /// The nodes whose return begins a purge now.
+    pub(super) fn awaited_nodes(&self, now_ms: u64) -> &[String] {
+        let may_begin = self.running.is_none() && self.follow_up_from_ms <= Some(now_ms);
+        let partial = self.partial.as_ref().filter(|_| may_begin);
+
+        partial.map_or(&[], |it| &it.missing_nodes)
+    }
+
+    /// Begins a purge if the last one has lacked this node. It is one of all nodes, since the node needs their help to catch up.
+    pub(super) fn on_returned(&mut self, node: &str, now_ms: u64) {
+        if self.awaited_nodes(now_ms).iter().any(|it| it == node) {
+            self.request(now_ms);
+            self.pause_follow_ups(now_ms);
+        }
+    }
+
+    fn pause_follow_ups(&mut self, now_ms: u64) {
+        self.follow_up_from_ms = Some(now_ms.saturating_add(millis(FOLLOW_UP_PAUSE)));
     }
 
     pub(super) fn is_due(&self, every: Duration, now_ms: u64) -> bool {
@@ -67,14 +106,17 @@ impl Record {
             since_ms.is_none_or(|it| it.saturating_add(millis(time)) <= now_ms)
         };
 
+        let last_ended = self.partial.as_ref().or_else(|| self.completed.last());
+
         self.running.is_none()
-            && has_passed(every, self.completed.last().map(|it| it.began_ms))
+            && has_passed(every, last_ended.map(|it| it.began_ms))
             && has_passed(every.min(RETRY_AFTER), self.last_began_ms)
     }
 
-    pub(super) fn on_released(&mut self, id: u64) {
+    pub(super) fn on_released(&mut self, id: u64, skipped: &BTreeSet<NodeId>) {
         if let Some(running) = self.running.as_mut().filter(|it| it.id == id) {
             running.is_released = true;
+            running.skipped.clone_from(skipped);
         }
     }
 
@@ -83,7 +125,16 @@ impl Record {
             return;
         }
 
-        self.completed.push(purge.clone());
+        let missing_before = self.partial.take().map_or(0, |it| it.missing_nodes.len());
+        if purge.missing_nodes.len() < missing_before {
+            self.follow_up_from_ms = None;
+        }
+
+        if purge.is_complete() {
+            self.completed.push(purge.clone());
+        } else {
+            self.partial = Some(purge.clone());
+        }
         if self.completed.len() > COMPLETED_MAX {
             self.completed.remove(0);
         }
@@ -156,7 +207,7 @@ impl Record {
 fn no_answer<N: NodeHandle>(api: &Api<N>, region: RegionId) -> Error {
     let region = crate::api::region_name(&api.topology, region);
     let message = format!(
-        "nothing happened: region {region} does not answer, and a purge needs all nodes: see `sterna status`"
+        "nothing happened: region {region} does not answer, and a purge needs all regions: see `sterna status`"
     );
     Error::new(ErrorKind::Unavailable, message)
 }
@@ -165,15 +216,85 @@ fn no_answer<N: NodeHandle>(api: &Api<N>, region: RegionId) -> Error {
 mod tests {
     use super::*;
 
+    const HOUR: u64 = 3_600_000;
+
     fn complete(record: &mut Record, ended_ms: u64) {
-        let Running { id, began_ms, .. } = record.running.unwrap();
+        end_without(record, ended_ms, &[]);
+    }
+
+    fn end_without(record: &mut Record, ended_ms: u64, missing: &[&str]) {
+        let Running { id, began_ms, .. } = record.running.clone().unwrap();
         record.on_completed(&CompletedPurge {
             id,
             began_ms,
             ended_ms,
-            nodes: Vec::new(),
-            unchecked_nodes: Vec::new(),
+            missing_nodes: missing.iter().map(|it| (*it).to_owned()).collect(),
+            ..CompletedPurge::default()
         });
+    }
+
+    /// After a purge that began at 0, and ended without these nodes.
+    fn lacking(missing: &[&str]) -> Record {
+        let mut record = Record::default();
+        record.request(0);
+        end_without(&mut record, 10, missing);
+        record
+    }
+
+    #[test]
+    fn a_purge_without_a_node_is_not_complete_and_its_return_begins_another() {
+        let mut record = lacking(&["us-4"]);
+        assert_eq!(record.completed, []);
+
+        record.on_returned("us-3", 20);
+        assert_eq!(record.running, None);
+
+        record.on_returned("us-4", 20);
+        record.on_returned("us-4", 21);
+        assert_eq!((record.last_id, record.queued), (20, None));
+
+        complete(&mut record, 30);
+        assert_eq!(record.purged_until_ms(), Some(20));
+        assert_eq!((record.partial, record.follow_up_from_ms), (None, None));
+    }
+
+    #[test]
+    fn a_node_that_keeps_failing_begins_one_purge_an_hour() {
+        let mut record = lacking(&["us-3", "us-4"]);
+        record.on_returned("us-3", 20);
+        end_without(&mut record, 30, &["us-4"]);
+
+        record.on_returned("us-4", 40);
+        end_without(&mut record, 50, &["us-4"]);
+        assert_eq!(record.awaited_nodes(HOUR + 39), [""; 0]);
+        assert_eq!(record.awaited_nodes(HOUR + 40), ["us-4"]);
+    }
+
+    #[test]
+    fn a_cancel_puts_off_the_purge_of_a_returned_node() {
+        let mut record = lacking(&["us-4"]);
+        record.on_returned("us-4", 20);
+        record.cancel(5 * HOUR);
+
+        assert_eq!(record.awaited_nodes(6 * HOUR - 1), [""; 0]);
+        assert_eq!(record.awaited_nodes(6 * HOUR), ["us-4"]);
+    }
+
+    #[test]
+    fn a_dead_node_does_not_make_regular_purges_more_frequent() {
+        let (record, every) = (lacking(&["us-4"]), Duration::from_hours(24));
+        assert!(!record.is_due(every, 24 * HOUR - 1));
+        assert!(record.is_due(every, 24 * HOUR));
+    }
+
+    #[test]
+    fn the_record_of_the_previous_release_opens() {
+        let stored = r#"{"last_id":9,"running":{"id":9,"began_ms":9,"is_released":true},"queued":null,"first_began_ms":1,
+            "last_began_ms":9,"completed":[{"id":1,"began_ms":1,"ended_ms":2,"nodes":["us-1"],"unchecked_nodes":[]}]}"#;
+
+        let record: Record = serde_json::from_str(stored).unwrap();
+        assert!(record.completed[0].is_complete());
+        assert_eq!(record.running.unwrap().skipped, BTreeSet::new());
     }
 
     #[test]
@@ -185,7 +306,7 @@ mod tests {
         assert_eq!((record.last_id, record.queued), (101, Some(101)));
 
         complete(&mut record, 200);
-        let running = record.running.unwrap();
+        let running = record.running.clone().unwrap();
         assert_eq!(
             (running.id, running.began_ms, record.queued),
             (101, 200, None)
@@ -200,10 +321,10 @@ mod tests {
         let mut late = record.clone();
         complete(&mut late, 300);
 
-        record.cancel();
+        record.cancel(150);
         record.request(200);
         let before = record.clone();
-        record.on_released(100);
+        record.on_released(100, &BTreeSet::new());
         record.on_completed(&late.completed[0]);
         assert_eq!(record, before);
     }
@@ -211,7 +332,6 @@ mod tests {
     #[test]
     fn a_regular_purge_counts_from_the_last_complete_one_and_leaves_a_pause_after_a_cancelled_one()
     {
-        const HOUR: u64 = 3_600_000;
         let (mut record, every) = (Record::default(), Duration::from_hours(24));
         assert!(record.is_due(every, 0));
 
@@ -222,7 +342,7 @@ mod tests {
         assert!(record.is_due(every, 24 * HOUR));
 
         record.request(24 * HOUR);
-        record.cancel();
+        record.cancel(24 * HOUR);
         assert!(!record.is_due(every, 25 * HOUR - 1));
         assert!(record.is_due(every, 25 * HOUR));
     }
