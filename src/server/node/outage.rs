@@ -128,6 +128,11 @@ fn of_partition(partition: PartitionId, layout: &Layout, view: &View) -> Option<
         return Some(Outage::NoMajority);
     }
 
+    // The members of the layout are up, because they are substitutes. The data is on a node that is out.
+    if view.awaiting_out.contains(&partition) {
+        return Some(Outage::NoLeader);
+    }
+
     // A strong partition may have a leader that the replica here does not know.
     let is_leaderless = if layout.is_strong(partition.keyspace) {
         view.strong_without_quorum.contains(&partition.keyspace)

@@ -113,11 +113,12 @@ impl Node {
                 usize::from(is_without_data && !is_complete && is_counted(&replica));
 
             let is_excused = is_complete || is_strong || is_without_data;
-            view.beginning_unavailable += usize::from(
-                !is_excused
-                    && is_counted(&replica)
-                    && replica.is_beginning(clocks.time, &self.context),
-            );
+            let is_empty_substitute = view.awaiting_out.contains(&replica.partition())
+                && replica.raft().is_none_or(|it| it.last().index == 0);
+            let cannot_begin =
+                is_empty_substitute || replica.is_beginning(clocks.time, &self.context);
+            view.beginning_unavailable +=
+                usize::from(!is_excused && is_counted(&replica) && cannot_begin);
 
             view.leading += usize::from(leader == Some(me) && is_counted(&replica));
             if let Some(percent) = replica.as_leader().and_then(Leader::fill_percent) {
@@ -266,6 +267,7 @@ impl Node {
     ) {
         view.without_data = self.partitions_without_data();
         view.strong_without_quorum = self.strong_without_quorum();
+        view.awaiting_out = self.partitions_awaiting_out(&view.silent);
 
         let is_out_of_service = |replica: &&Replica| {
             replica.leader().is_none()
@@ -278,6 +280,41 @@ impl Node {
         view.relayed.clone_from(&view.out_of_service);
         view.relayed
             .retain(|it| self.replica_with_leader(clocks, *it).is_some());
+    }
+
+    fn partitions_awaiting_out(&self, silent: &BTreeSet<NodeId>) -> BTreeSet<PartitionId> {
+        let layout = &self.context.config.layout;
+        if layout.out.is_disjoint(silent) {
+            return BTreeSet::new();
+        }
+
+        let knows_leader = |node: &NodeId, partition: PartitionId| {
+            if *node == layout.me {
+                let replica = self.replicas.get(&partition);
+                return replica.is_some_and(|it| it.leader().is_some());
+            }
+
+            let neighbour = self.context.neighbours.get(node);
+            !silent.contains(node)
+                && neighbour.is_some_and(|it| !it.hello.leaderless.contains(&partition))
+        };
+
+        let mut awaiting = BTreeSet::new();
+        for (&keyspace, placed) in &layout.keyspaces {
+            let mut peers = layout.peers(keyspace);
+            if !peers.any(|it| layout.out.contains(&it) && silent.contains(&it)) {
+                continue;
+            }
+
+            for &index in placed.replicas.keys() {
+                let partition = PartitionId { keyspace, index };
+                let members = layout.members(partition);
+                if !members.is_empty() && !members.iter().any(|it| knows_leader(it, partition)) {
+                    awaiting.insert(partition);
+                }
+            }
+        }
+        awaiting
     }
 
     fn strong_without_quorum(&self) -> BTreeSet<KeyspaceId> {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::contention::ContentionView;
 use super::group::GroupView;
 use super::handicaps::Handicap;
+use super::pause::CopyPause;
 use super::stages::Stages;
 use crate::node::cluster::{DiskHistory, DiskId, SettledReport, WitnessRecord};
 use crate::replicate::Stall;
@@ -23,7 +24,8 @@ pub struct View {
     pub strong_unavailable: usize,
     /// The other partitions that have a leader, but are unavailable here because their replicas are catching up.
     pub catching_up_unavailable: usize,
-    /// The other partitions that are unavailable here because their keyspace is new, and has not begun yet.
+    /// The other partitions that are unavailable here because their keyspace is new, and has not begun yet; or because this node is the
+    /// substitute for one that is out, and has nobody to copy from.
     pub beginning_unavailable: usize,
     /// The keyspaces in whose Raft groups this node may have voted. If no majority has, a keyspace has no data.
     pub begun: BTreeSet<KeyspaceId>,
@@ -42,6 +44,8 @@ pub struct View {
     pub out_of_service: BTreeSet<PartitionId>,
     /// Those of them for which another replica knows a leader, and passes requests on.
     pub relayed: BTreeSet<PartitionId>,
+    /// The partitions, here or elsewhere, of which no member knows a leader while a node is out and silent. They may need its replica.
+    pub awaiting_out: BTreeSet<PartitionId>,
     /// The strong partitions that are known to have begun while they had no replica here. They belong in
     /// [`NodeConfig::lost`](crate::node::NodeConfig::lost) at the next start.
     pub strong_elsewhere: BTreeSet<PartitionId>,
@@ -121,7 +125,7 @@ impl View {
         self.unavailable() == 0
     }
 
-    /// Like [`Self::is_available`], but a new keyspace that cannot begin does not count either: all nodes of the region would become
+    /// Like [`Self::is_available`], but a replica that cannot begin does not count either: all nodes of the region would become
     /// unready together. A node on which nothing works has no such excuse, since it may have lost its disk.
     pub fn is_ready(&self) -> bool {
         self.is_available()
@@ -154,6 +158,9 @@ pub struct CatchUpView {
     pub restart_cause: Option<RestartCause>,
     /// Set if it has kept its Raft log and lacks only the state. Then it counts towards the majority.
     pub missing_state: Option<MissingState>,
+    /// Set while it waits for disk space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause: Option<CopyPause>,
     /// Whether it will not finish unless something changes.
     pub is_stuck: bool,
 }
