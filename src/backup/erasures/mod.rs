@@ -1,28 +1,28 @@
 //! Keeps the cluster's erasures beside its backups, and tells which of them a saved state has undergone.
 //!
-//! The clock of the machine that makes a backup says nothing certain about that, and neither does the timestamp of a record, which each
-//! restore renews. But an erasure is listed only once all regions have deleted its data. So a state that is read afterwards lacks that
-//! data, and each state records a [`Watermark`] of the erasures that were known before it was read.
+//! No clock says anything certain about that: not that of the machine that makes a backup, not that of the node that ends an erasure, and
+//! not the timestamp of a record, which each restore renews. But an erasure is listed only once all regions have deleted its data. So a
+//! state that is read afterwards lacks that data, and each state records a [`Watermark`] of the erasures that were known before it was read.
 
 mod files;
 mod poller;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use files::{ErasureFile, FOLDER, list, save};
+pub(super) use files::{ErasureFile, FOLDER, Listing, list, save};
 pub(super) use poller::Poller;
 
-/// Where only clocks can tell what came first, they may differ by five minutes.
-pub(super) const CLOCK_MARGIN_MS: u64 = 300_000;
-
-/// The erasures of a keyspace that were known at some moment.
+/// Identifies the set of a keyspace's erasures that were known at some moment. Each restore point has one, so it cannot list them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Watermark {
     pub(super) count: usize,
-    /// The time of the newest, by the cluster's clock.
+    /// The greatest of their times.
     newest_ms: u64,
+    /// The XOR of their fingerprints. `None` if there are none, or if release 0.6.0 has written this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    digest: Option<u64>,
 }
 
 /// The watermarks of all keyspaces.
@@ -30,58 +30,145 @@ pub(super) struct Watermark {
 pub(super) struct Watermarks(BTreeMap<String, Watermark>);
 
 impl Watermark {
-    /// Returns a test of whether the erasure at a time had ended before that moment. `times` has all erasures of the keyspace.
-    pub(super) fn covers(self, times: &[u64]) -> impl Fn(u64) -> bool + use<> {
-        let earlier = times.iter().filter(|at_ms| **at_ms <= self.newest_ms);
-        // An erasure that was not known has an earlier time than one that was. It may be from a node with a slower clock.
-        let doubt_ms = if earlier.count() > self.count {
-            CLOCK_MARGIN_MS
-        } else {
-            0
-        };
+    /// The erasures that were certainly known at that moment. `all` has those of the keyspace that are known now, each with a lower bound
+    /// of the number of erasures that were saved before it.
+    ///
+    /// An erasure with an earlier time than a known one may still have come later, by any amount. So the times and the bounds only
+    /// suggest a set, which counts if it has this watermark. If none has, a restore must rather leave out too much than too little.
+    pub(super) fn covered<'a>(
+        self,
+        all: &BTreeMap<&'a ErasureFile, usize>,
+    ) -> BTreeSet<&'a ErasureFile> {
+        let mut candidates = all.clone();
+        candidates.retain(|file, _| file.at_ms <= self.newest_ms);
 
-        move |at_ms| at_ms == self.newest_ms || at_ms.saturating_add(doubt_ms) < self.newest_ms
+        // The bounds are not tried first, because they are too high for a file that was lost and saved again.
+        let by_time = BTreeSet::from_iter(candidates.keys().copied());
+        if self.identifies(&by_time) {
+            return by_time;
+        }
+
+        candidates.retain(|_, saved_before| *saved_before < self.count);
+        let by_arrival = BTreeSet::from_iter(candidates.into_keys());
+        if self.identifies(&by_arrival) {
+            return by_arrival;
+        }
+
+        let mut newest = by_time;
+        newest.retain(|file| file.at_ms == self.newest_ms);
+        if newest.len() == 1 {
+            newest
+        } else {
+            BTreeSet::new()
+        }
+    }
+
+    fn identifies(self, files: &BTreeSet<&ErasureFile>) -> bool {
+        let mut actual = Self::default();
+        for file in files {
+            actual.add(file);
+        }
+
+        let has_digest = self.digest.is_none() || self.digest == actual.digest;
+        has_digest && (self.count, self.newest_ms) == (actual.count, actual.newest_ms)
+    }
+
+    fn add(&mut self, file: &ErasureFile) {
+        self.count += 1;
+        self.newest_ms = self.newest_ms.max(file.at_ms);
+        self.digest = Some(self.digest.unwrap_or(0) ^ file.fingerprint());
     }
 }
 
 impl Watermarks {
     pub(super) fn of<'a>(files: impl IntoIterator<Item = &'a ErasureFile>) -> Self {
-        let mut all = BTreeMap::<String, Watermark>::new();
+        let mut all = Self::default();
         for file in files {
-            let watermark = all.entry(file.keyspace.clone()).or_default();
-            watermark.count += 1;
-            watermark.newest_ms = watermark.newest_ms.max(file.at_ms);
+            all.add(file);
         }
-        Self(all)
+        all
     }
 
     pub(super) fn get(&self, keyspace: &str) -> Watermark {
         self.0.get(keyspace).copied().unwrap_or_default()
     }
+
+    fn add(&mut self, file: &ErasureFile) {
+        self.0.entry(file.keyspace.clone()).or_default().add(file);
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use sterna_wire::erasure::Erasure;
+
     use super::*;
 
-    #[test]
-    fn an_erasure_that_arrived_late_puts_the_last_minutes_in_doubt() {
-        let watermark = Watermark {
-            count: 3,
-            newest_ms: 1_000_000,
+    fn file(at_ms: u64) -> ErasureFile {
+        let erasure = Erasure {
+            id: at_ms.to_string(),
+            keyspace: "users".to_owned(),
+            at_ms,
+            salt: String::new(),
+            names: Vec::new(),
         };
-        let covered = |times: &[u64]| {
-            let covers = watermark.covers(times);
-            Vec::from_iter(times.iter().copied().filter(|it| covers(*it)))
-        };
+        ErasureFile::encode(&erasure).unwrap().0
+    }
 
+    fn watermark(times: &[u64]) -> Watermark {
+        let files = Vec::from_iter(times.iter().copied().map(file));
+        Watermarks::of(&files).get("users")
+    }
+
+    fn of_earlier_release(times: &[u64]) -> Watermark {
+        Watermark {
+            digest: None,
+            ..watermark(times)
+        }
+    }
+
+    /// `all` pairs the time of each erasure with the number of those that were saved before it.
+    fn covered(watermark: Watermark, all: &[(u64, usize)]) -> Vec<u64> {
+        let files = Vec::from_iter(all.iter().map(|&(at_ms, bound)| (file(at_ms), bound)));
+        let all = BTreeMap::from_iter(files.iter().map(|(file, bound)| (file, *bound)));
+
+        Vec::from_iter(watermark.covered(&all).into_iter().map(|it| it.at_ms))
+    }
+
+    #[test]
+    fn exactly_the_known_erasures_are_covered_in_whatever_order_their_times_are() {
+        let arrivals = [5, 900_000_000, 1, 800_000, 7, 900_000_001, 6];
+        let all = Vec::from_iter(arrivals.into_iter().zip(0..));
+
+        for count in 0..=arrivals.len() {
+            let mut known = arrivals[..count].to_vec();
+            known.sort_unstable();
+
+            assert_eq!(covered(watermark(&known), &all), known);
+            assert_eq!(covered(of_earlier_release(&known), &all), known);
+        }
+    }
+
+    #[test]
+    fn a_late_erasure_without_a_bound_leaves_only_the_newest_certain() {
+        let all = [(1, 0), (2, 0), (900_000, 0)];
+
+        assert_eq!(covered(watermark(&[1, 900_000]), &all), [900_000]);
+        assert_eq!(covered(of_earlier_release(&[1, 900_000]), &all), [900_000]);
+    }
+
+    #[test]
+    fn a_late_erasure_does_not_pass_for_one_whose_file_is_lost() {
+        let all = [(2, 0), (900_000, 0)];
+
+        assert_eq!(covered(watermark(&[1, 900_000]), &all), [900_000]);
+    }
+
+    #[test]
+    fn an_erasure_that_was_saved_again_is_still_covered() {
         assert_eq!(
-            covered(&[699_999, 700_000, 1_000_000, 1_000_001]),
-            [699_999, 700_000, 1_000_000]
-        );
-        assert_eq!(
-            covered(&[699_999, 700_000, 999_999, 1_000_000]),
-            [699_999, 1_000_000]
+            covered(watermark(&[1, 2]), &[(1, 2), (2, 0), (3, 0)]),
+            [1, 2]
         );
     }
 }

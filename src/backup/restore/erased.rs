@@ -12,9 +12,9 @@ use sterna_wire::erasure::{ErasedNames, Erasure};
 use sterna_wire::json::Status;
 
 use super::{Job, RestoreArgs};
-use crate::catalog::{Manifest, ancestors, records, time_of};
+use crate::catalog::{Manifest, records};
 use crate::description::Description;
-use crate::erasures::{self, CLOCK_MARGIN_MS, ErasureFile, FOLDER, Poller};
+use crate::erasures::{ErasureFile, FOLDER, Listing, Poller, Watermarks};
 use crate::reader::Reader;
 use crate::selection::Selection;
 use crate::store::Store;
@@ -22,6 +22,8 @@ use crate::store::Store;
 /// The erasures of the backups' path, and of the cluster that gets the data.
 pub(super) struct AllErasures {
     files: BTreeSet<ErasureFile>,
+    /// At least so many erasures of its keyspace were saved before each of these. Nothing is known about the others.
+    saved_before: BTreeMap<ErasureFile, usize>,
     of_cluster: BTreeMap<ErasureFile, Erasure>,
     cluster: Description,
     poller: Poller,
@@ -52,10 +54,22 @@ impl AllErasures {
         })?;
 
         let of_cluster = by_file(erasures)?;
-        let mut files = erasures::list(store)?;
-        files.extend(of_cluster.keys().cloned());
+        let Listing {
+            mut files,
+            mut saved_before,
+        } = Listing::read(store)?;
+
+        // An erasure that is not saved yet comes after all that are.
+        let saved = Watermarks::of(&files);
+        for file in of_cluster.keys() {
+            if files.insert(file.clone()) {
+                saved_before.insert(file.clone(), saved.get(&file.keyspace).count);
+            }
+        }
+
         Ok(Self {
             files,
+            saved_before,
             of_cluster,
             cluster,
             poller,
@@ -137,31 +151,22 @@ impl AllErasures {
     }
 
     /// The erasures of a keyspace that its state in a backup is not certain to have undergone.
-    fn not_undergone(
-        &self,
-        backups: &[Manifest],
-        source: &Manifest,
-        name: &str,
-    ) -> Vec<&ErasureFile> {
-        let times = Vec::from_iter(self.of_keyspace(name).map(|file| file.at_ms));
-        let watermark = source.keyspaces.get(name).and_then(|it| it.erasures);
-        let covers = watermark.map(|it| it.covers(&times));
+    fn not_undergone(&self, source: &Manifest, name: &str) -> Vec<&ErasureFile> {
+        let saved_before = |file: &ErasureFile| self.saved_before.get(file).copied().unwrap_or(0);
+        let files = self.files.iter().filter(|file| file.keyspace == name);
+        let all = BTreeMap::from_iter(files.map(|file| (file, saved_before(file))));
 
-        // An earlier release has recorded only times, by its own clock. Those of segments say nothing, because they may have gaps.
-        let mut chain = ancestors(backups, source).into_iter();
-        let whole = chain.find(|one| one.series.is_none() && one.keyspaces.contains_key(name));
-        let began_ms = whole.map_or(0, |one| time_of(&one.began).0 / 1000);
+        // A release that knew no erasures has recorded no watermark. Its times are by its own clock, so they prove nothing.
+        let watermark = source.keyspaces.get(name).and_then(|it| it.erasures);
+        let mut undergone = watermark.map(|it| it.covered(&all)).unwrap_or_default();
 
         // Another cluster has never deleted what this one has erased.
-        let is_foreign = self.cluster.is_other_cluster(&source.description);
-        let is_undergone = |file: &ErasureFile| match &covers {
-            _ if is_foreign && self.of_cluster.contains_key(file) => false,
-            Some(covers) => covers(file.at_ms),
-            None => file.at_ms.saturating_add(CLOCK_MARGIN_MS) < began_ms,
-        };
+        if self.cluster.is_other_cluster(&source.description) {
+            undergone.retain(|file| !self.of_cluster.contains_key(*file));
+        }
 
-        let files = self.files.iter().filter(|file| file.keyspace == name);
-        files.filter(|file| !is_undergone(file)).collect()
+        let files = all.into_keys();
+        files.filter(|file| !undergone.contains(file)).collect()
     }
 
     fn names(&self, store: &dyn Store, mut files: Vec<&ErasureFile>) -> Result<ErasedNames> {
@@ -184,8 +189,8 @@ impl RestoreArgs {
         &self,
         store: &dyn Store,
         all: &AllErasures,
-        backups: &[Manifest],
-        (sources, keys): (&[(&'a str, &Manifest)], &Selection),
+        sources: &[(&'a str, &Manifest)],
+        keys: &Selection,
     ) -> Result<BTreeMap<&'a str, Erased>> {
         let new_name = self.as_table.as_ref();
         let is_renamed = new_name.is_some_and(|it| !keys.has_key(0, it.as_bytes()));
@@ -197,7 +202,7 @@ impl RestoreArgs {
             let of_target = all.of_keyspace(target).filter(|_| is_moved);
 
             let erased = Erased {
-                at_source: all.names(store, all.not_undergone(backups, source, name))?,
+                at_source: all.names(store, all.not_undergone(source, name))?,
                 at_target: all.names(store, of_target.collect())?,
             };
             by_keyspace.insert(name, erased);

@@ -322,7 +322,7 @@ impl RestoreArgs {
             before::note_latest_deletion(&deletions, &sources, &keys, notes)?;
         }
 
-        let mut erased = self.erased(reader.store, &erasures, &backups, (&sources, &keys))?;
+        let mut erased = self.erased(reader.store, &erasures, &sources, &keys)?;
         let has_all_erasures = match &newest {
             Some(newest) => erasures.note_lost(newest, &sources, notes)?,
             None => true,

@@ -196,18 +196,59 @@ async fn no_state_of_another_cluster_or_keyspace_has_undergone_an_erasure() {
 }
 
 #[tokio::test]
-async fn a_backup_of_an_earlier_release_must_be_five_minutes_younger_than_an_erasure() {
-    for (age_ms, wanted) in [(290_000, &["anna"][..]), (360_000, &["ann", "anna"])] {
+async fn a_backup_without_a_watermark_counts_as_earlier_than_an_erasure_with_any_clock() {
+    for behind_ms in [290_000, 360_000, 86_400_000] {
         let start_ms = now().0 / 1000;
         let (setup, _) = backed_up().await;
         edit_manifest(&folders(&setup)[0], |manifest| {
             let entry = manifest["keyspaces"]["default"].as_object_mut();
             entry.unwrap().remove("erasures").unwrap();
         });
-        erase(&setup, "default", "ann", start_ms - age_ms);
+        erase(&setup, "default", "ann", start_ms - behind_ms);
 
         setup.run("restore @backups --replace").await;
-        assert_eq!(keys(&setup, "default"), wanted);
+        assert_eq!(keys(&setup, "default"), ["anna"]);
+    }
+}
+
+#[tokio::test]
+async fn an_erasure_with_a_clock_ahead_neither_undoes_a_later_one_nor_costs_later_writes() {
+    for is_of_earlier_release in [false, true] {
+        let (setup, now_ms) = (Setup::new().await, now().0 / 1000);
+        erase(&setup, "default", "cy", now_ms - 1);
+        erase(&setup, "default", "bob", now_ms + 600_000);
+        for key in ["ann", "bob", "cy"] {
+            put(&setup, key, "after these erasures");
+        }
+
+        let output = setup.run("backup @backups").await;
+        let first = output.split(':').next().unwrap();
+        if is_of_earlier_release {
+            edit_manifest(&folders(&setup)[0], |manifest| {
+                let watermark = manifest["keyspaces"]["default"]["erasures"].as_object_mut();
+                watermark.unwrap().remove("digest").unwrap();
+            });
+        }
+
+        // At first only the cluster knows the later erasure.
+        erase(&setup, "default", "ann", now_ms);
+        let restore = format!("restore @backups --replace --at {first}");
+        assert_contains(&setup.run(&restore).await, LEFT_OUT);
+        assert_eq!(keys(&setup, "default"), ["bob", "cy"]);
+
+        // Then only the path does.
+        put(&setup, "ann", "new");
+        setup.run("backup @backups --full").await;
+        setup.fake.state().erasures.clear();
+        assert_contains(&setup.run(&restore).await, LEFT_OUT);
+        assert_eq!(keys(&setup, "default"), ["bob", "cy"]);
+
+        setup.run("restore @backups --replace").await;
+        assert_eq!(keys(&setup, "default"), ["ann", "bob", "cy"]);
+        assert_eq!(
+            setup.run("backup verify @backups").await,
+            "2 backups can be restored\n"
+        );
     }
 }
 
