@@ -47,6 +47,39 @@ pub struct EraseReply {
     pub at_ms: Option<u64>,
     /// The regions that have the keyspace.
     pub regions: Vec<String>,
+    /// What the complete erasure has not covered. `None` before its end, and if a node of release 0.6.0 has answered one of its requests.
+    #[serde(default)]
+    pub findings: Option<Findings>,
+}
+
+/// The reasons why a person's data may still exist after a complete erasure.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Findings {
+    /// The keys, the prefix or the partition keys under which nothing was stored.
+    pub not_found: Vec<serde_json::Value>,
+    /// The other keyspaces and tables that have data under one of the names.
+    pub also_in: Vec<Place>,
+    /// Those that could not be searched.
+    pub unchecked: Vec<Unchecked>,
+}
+
+/// A keyspace, or one of its tables.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Place {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    /// The name of the table.
+    pub table: Option<String>,
+}
+
+/// A place that could not be searched for the names.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Unchecked {
+    /// The place.
+    #[serde(flatten)]
+    pub place: Place,
+    /// Why not, for people.
+    pub reason: String,
 }
 
 /// What an erasure has found.
@@ -60,6 +93,9 @@ pub struct Erased {
     pub stream_images: u64,
     /// Those records keep the keys of the items until this time.
     pub stream_keys_until_ms: Option<u64>,
+    /// How often the deletes were repeated, because a client had written under the names meanwhile.
+    #[serde(default)]
+    pub repeats: u64,
 }
 
 /// An erasure that has reached all regions.

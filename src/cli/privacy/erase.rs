@@ -16,16 +16,19 @@ use sterna_wire::erasure::{EraseReply, EraseRequest, Erased};
 
 use crate::cli::topology::plan::ask;
 
+use super::names::{read_names, visible_json};
 use super::progress::Progress;
 use super::purge::purge;
-use super::receipt::{Receipt, describe_names, describe_result};
+use super::receipt::{Receipt, describe_findings, describe_names, describe_result};
 
 /// Delete keys or items in all regions, so that not even a restore brings them back.
 ///
 /// This is the command for a person's request to erase their data. It deletes all that any region has acknowledged under these
 /// names: values of every type and in every database, siblings, kept conflicts, the images in the streams of a table, and lines
-/// in slow logs. It needs all regions of the keyspace. It cannot be undone. What is written under these names later is ordinary
-/// data.
+/// in slow logs. It needs all regions of the keyspace. It cannot be undone. It ends with a check that no region has written
+/// the data again, and fails if clients keep doing so. What is written under these names later is ordinary data.
+///
+/// It lists the names that it has not found, and the other keyspaces and tables that have the same names. It erases nothing there.
 ///
 /// The data is then still in the nodes' files. With --purge, the command also removes it from those (see `sterna purge --help`),
 /// and writes a receipt. Make a backup afterwards, unless a follower runs: that tells the backups' path about the erasure.
@@ -34,6 +37,7 @@ use super::receipt::{Receipt, describe_names, describe_result};
 Examples:
   sterna erase -k users user:42 cart:42 --purge
   sterna erase -k sessions --prefix 'user:42:' --purge --receipt request-1207.txt
+  sterna erase -k users --file names.txt --purge
   sterna erase -k tables --table orders ada@example.com")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct EraseArgs {
@@ -42,10 +46,13 @@ pub(crate) struct EraseArgs {
     #[command(flatten)]
     keyspace: KeyspaceName,
     /// Up to 1,000 keys. With --table, these are partition keys, and all their items are erased
-    #[arg(value_name = "KEY", required_unless_present = "prefix")]
+    #[arg(value_name = "KEY", required_unless_present_any = ["prefix", "file"])]
     names: Vec<String>,
-    /// Erase all keys that begin with this. It reads the whole keyspace
-    #[arg(long, conflicts_with_all = ["names", "table"])]
+    /// A text file with one key on each line, in UTF-8 or UTF-16, and with any kind of line end
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Erase all keys that begin with this. It reads the whole keyspace twice, and searches the others for the prefix
+    #[arg(long, conflicts_with_all = ["names", "file", "table"])]
     prefix: Option<String>,
     /// The table that has the items
     #[arg(long, value_name = "NAME")]
@@ -88,9 +95,12 @@ impl EraseArgs {
                 "nothing was found in keyspace {keyspace}: if you expected data, check the spelling and --keyspace"
             )?;
         }
+        for finding in describe_findings(&erasure) {
+            writeln!(notes, "note: {finding}")?;
+        }
 
         if !self.purge && self.json {
-            writeln!(out, "{}", json!(erasure))?;
+            writeln!(out, "{}", visible_json(&json!(erasure)))?;
         } else if !self.purge {
             writeln!(out, "Erased {result} in {}.", erasure.regions.join(", "))?;
             writeln!(
@@ -107,6 +117,7 @@ impl EraseArgs {
                 erasure,
             };
             self.write_receipt(&receipt, out, notes)?;
+            return Ok(Exit::success_if(receipt.purge.is_complete()));
         }
         Ok(Exit::Success)
     }
@@ -119,15 +130,20 @@ impl EraseArgs {
             ..EraseRequest::default()
         };
 
+        let mut names = self.names.clone();
+        if let Some(file) = &self.file {
+            names.extend(read_names(file)?);
+        }
+
         if self.table.is_some() {
             let typed = |text| {
                 self.key_type
                     .as_ref()
                     .map_or(json!(text), |kind| json!({ kind: text }))
             };
-            request.partition_keys = self.names.iter().map(typed).collect();
+            request.partition_keys = names.iter().map(typed).collect();
         } else {
-            request.keys = self.names.iter().map(blob).collect::<Result<_>>()?;
+            request.keys = names.iter().map(blob).collect::<Result<_>>()?;
         }
         Ok(request)
     }
@@ -198,7 +214,7 @@ impl EraseArgs {
         notes: &mut dyn Write,
     ) -> Result<()> {
         let (text, extension) = if self.json {
-            (format!("{}\n", receipt.json()), "json")
+            (format!("{}\n", visible_json(&receipt.json())), "json")
         } else {
             (receipt.text(), "txt")
         };

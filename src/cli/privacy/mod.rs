@@ -1,6 +1,7 @@
 //! The commands that remove data for good. `docs/privacy.md` explains them.
 
 pub(super) mod erase;
+mod names;
 mod progress;
 pub(super) mod purge;
 mod receipt;

@@ -2,9 +2,10 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use sterna_wire::erasure::{EraseReply, EraseRequest};
+use sterna_wire::erasure::{EraseReply, EraseRequest, Place};
 use sterna_wire::purge::CompletedPurge;
 
+use super::names::{has_invisible, visible_json};
 use super::time;
 
 #[derive(Serialize)]
@@ -42,9 +43,9 @@ impl Receipt<'_> {
                 erasure.regions.join(", ")
             ),
             format!(
-                "Purged:    by {}, from all files of the nodes {}",
+                "Purged:    by {}, from {}",
                 time(purge.ended_ms),
-                purge.nodes.join(", ")
+                super::purge::scope(purge)
             ),
             String::new(),
             "What may remain:".to_owned(),
@@ -55,10 +56,13 @@ impl Receipt<'_> {
 
     fn remains(&self) -> Vec<String> {
         let erased_at = time(self.erasure.at_ms.unwrap_or_default());
-        let mut remains = vec![format!(
+        let mut remains = describe_findings(&self.erasure);
+        remains.extend(super::purge::remains(&self.purge));
+
+        remains.push(format!(
             "Backups from before {erased_at} have the data until `sterna backup prune` deletes them. A restore into this cluster leaves it \
              out. So does one into another cluster, once a later backup has been written to the same path."
-        )];
+        ));
 
         if let Some(until_ms) = self.erasure.erased.stream_keys_until_ms {
             remains.push(format!(
@@ -86,24 +90,65 @@ impl Receipt<'_> {
     }
 }
 
-/// The names are quoted as in JSON, so that none can pass for other text.
-pub(super) fn describe_names(request: &EraseRequest) -> String {
-    let list = |names: Vec<Value>| Vec::from_iter(names.iter().map(Value::to_string)).join(", ");
+/// A sentence or two for each reason why the person's data may still be readable.
+pub(super) fn describe_findings(reply: &EraseReply) -> Vec<String> {
+    let Some(findings) = &reply.findings else {
+        let text = "A node of an earlier release has taken part, so nobody has checked for concurrent writes, for names that were not \
+                    found, or for copies in other keyspaces. Repeat the erasure when all nodes are upgraded.";
+        return vec![text.to_owned()];
+    };
+    let mut texts = Vec::new();
 
+    if !findings.not_found.is_empty() {
+        let advice = if findings.not_found.iter().any(has_invisible) {
+            "There are invisible characters in these names. If they come from a file, repeat the erasure with --file."
+        } else {
+            "If that is a misspelling, the data is still there."
+        };
+        let names = list(&findings.not_found);
+        texts.push(format!("Nothing was found under {names}. {advice}"));
+    }
+
+    for place in &findings.also_in {
+        let place = describe_place(place);
+        texts.push(format!(
+            "The {place} has data under these names, which was not erased. If it is the same person's, erase it there, too."
+        ));
+    }
+
+    for unchecked in &findings.unchecked {
+        let (place, reason) = (describe_place(&unchecked.place), &unchecked.reason);
+        texts.push(format!(
+            "The {place} was not searched for these names: {reason}."
+        ));
+    }
+    texts
+}
+
+fn describe_place(Place { keyspace, table }: &Place) -> String {
+    match table {
+        Some(table) => format!("table {table} of keyspace {keyspace}"),
+        None => format!("keyspace {keyspace}"),
+    }
+}
+
+pub(super) fn describe_names(request: &EraseRequest) -> String {
     if let Some(prefix) = &request.prefix {
-        format!("all keys that begin with {}", json!(prefix))
+        format!("all keys that begin with {}", visible_json(&json!(prefix)))
     } else if let Some(table) = &request.table {
-        let keys = list(request.partition_keys.clone());
+        let keys = list(&request.partition_keys);
         format!(
             "all items of the table {} with the partition keys {keys}",
             json!(table)
         )
     } else {
-        format!(
-            "the keys {}",
-            list(request.keys.iter().map(|it| json!(it)).collect())
-        )
+        let keys = Vec::from_iter(request.keys.iter().map(|it| json!(it)));
+        format!("the keys {}", list(&keys))
     }
+}
+
+fn list(names: &[Value]) -> String {
+    Vec::from_iter(names.iter().map(visible_json)).join(", ")
 }
 
 pub(super) fn describe_result(request: &EraseRequest, reply: &EraseReply) -> String {
@@ -126,5 +171,6 @@ pub(super) fn describe_result(request: &EraseRequest, reply: &EraseReply) -> Str
             counted(erased.stream_images, "stream record")
         )
     }));
+    parts.extend((erased.repeats > 0).then(|| "and what clients wrote meanwhile".to_owned()));
     parts.join(", ")
 }

@@ -28,6 +28,8 @@ pub(crate) enum ErrorKind {
     TooManyParts,
     WrongType,
     PositionLost,
+    /// Clients keep writing under the names of an erasure.
+    StillWritten,
     Unsupported,
     NotYet,
     Overloaded,

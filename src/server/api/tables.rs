@@ -331,6 +331,7 @@ impl From<Error> for sterna_tables::Error {
             | ErrorKind::ConditionFailed
             | ErrorKind::TooManySiblings
             | ErrorKind::CounterRange
+            | ErrorKind::StillWritten
             | ErrorKind::IdempotencyKeyReused
             | ErrorKind::TooManyParts
             | ErrorKind::WrongType

@@ -54,6 +54,7 @@ pub(crate) async fn erase<N: NodeHandle>(
         next,
         percent,
         erased,
+        findings,
     } = erasing.delete().await?;
 
     let mut complete = None;
@@ -67,6 +68,7 @@ pub(crate) async fn erase<N: NodeHandle>(
         next,
         percent,
         erased,
+        findings,
         at_ms: complete.as_ref().map(|it| it.at_ms),
         id: complete.map(|it| it.id),
         regions: regions

@@ -68,7 +68,10 @@ impl Code {
             ) => StatusCode::BAD_REQUEST,
             Self::TopologyChanged
             | Self::Api(
-                ErrorKind::TooManySiblings | ErrorKind::CounterRange | ErrorKind::WrongType,
+                ErrorKind::TooManySiblings
+                | ErrorKind::CounterRange
+                | ErrorKind::WrongType
+                | ErrorKind::StillWritten,
             ) => StatusCode::CONFLICT,
             Self::Api(ErrorKind::PositionLost) => StatusCode::GONE,
             Self::Api(ErrorKind::Unauthorized) => StatusCode::UNAUTHORIZED,

@@ -1,17 +1,20 @@
 //! The command `sterna erase`, and its route.
 
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
 use super::{call_table, in_files, marker, redis, send};
 use crate::harness::{
-    ProcessCluster, assert_has, printed_by, seeded_rng, topology, until, with_ports,
+    ProcessCluster, REDIS_KEYSPACE, TABLES_KEYSPACE, assert_has, expect_exit, printed_by,
+    seeded_rng, topology, until, with_ports,
 };
 
 async fn launch() -> ProcessCluster {
     let mut text = topology("erasures", &[("us", 1), ("eu", 1), ("ch", 1)]);
     text += "[[keyspace]]\nname = 'sessions'\nmerge = 'redis'\npartitions = 2\nregions = ['us', 'eu']\n";
+    text += "[[keyspace]]\nname = 'old'\nmerge = 'lww'\npartitions = 1\n";
     text += "[[keyspace]]\nname = 'shop'\nmerge = 'tables'\nconflicts_kept_s = 3600\n";
     text += "[[keyspace]]\nname = 'patients'\nmerge = 'lww'\nregions = ['eu']\nconfined = true\n";
     let cluster =
@@ -29,9 +32,11 @@ async fn an_erasure_with_a_purge_writes_a_receipt_even_if_the_home_region_is_out
         .retry("eu-1", &format!("put -k patients {name} 1"))
         .await;
 
+    cluster.succeed("eu-1", "put bo 1");
+
     // Nothing happens if the receipt would be lost, or at a node outside.
     cluster.write("receipt", "of another erasure");
-    let erase = format!("erase -k patients {name} --purge --receipt");
+    let erase = format!("erase -k patients {name} bo --purge --receipt");
     assert_has(
         &cluster.expect(2, "eu-1", &format!("{erase} receipt")),
         &["nothing was erased"],
@@ -53,6 +58,8 @@ async fn an_erasure_with_a_purge_writes_a_receipt_even_if_the_home_region_is_out
             "in the regions eu\n",
             "nodes us-1, eu-1, ch-1",
             "Backups from before",
+            "- Nothing was found under \"bo\".",
+            "- The keyspace default has data under these names",
         ],
     );
     assert_eq!(in_files(&cluster, std::slice::from_ref(&name)), []);
@@ -244,5 +251,159 @@ async fn an_erasure_finds_the_conflicts_of_an_earlier_table_and_the_items_of_a_l
         !cluster
             .succeed("us-1", "export --all -k shop -")
             .contains("ada")
+    );
+}
+
+/// Runs an erasure at `us-1`, while `write` is called again and again. Returns the exit code and the output.
+fn erase_during(
+    cluster: &ProcessCluster,
+    line: &str,
+    mut write: impl FnMut() + Send,
+) -> (Option<i32>, String) {
+    let has_ended = AtomicBool::new(false);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !has_ended.load(Ordering::Relaxed) {
+                write();
+            }
+        });
+        let output = cluster.run("us-1", line);
+        has_ended.store(true, Ordering::Relaxed);
+
+        (output.status.code(), printed_by(&output))
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_repeats_or_fails_if_another_region_builds_on_the_old_value() {
+    let text = topology("rewritten", &[("us", 1), ("eu", 1)]).replace("rtt_ms = 4", "rtt_ms = 60");
+    let text = with_ports(&text, &["redis"]) + REDIS_KEYSPACE + TABLES_KEYSPACE;
+    let cluster = ProcessCluster::launch_with(&text, "--emulate-links").await;
+
+    cluster.create_table("us-1", "tables", "people").await;
+    let key = json!({"id": {"S": "ada"}});
+    let put =
+        json!({"TableName": "people", "Item": {"id": {"S": "ada"}, "home": {"S": "Elm Street"}}});
+    until("eu has the item", async || {
+        cluster.call_tables("eu-1", "PutItem", &put).status == 200
+    })
+    .await;
+    redis(&cluster, "eu-1", "redis", "SET ada Elm-Street").await;
+    cluster.retry("us-1", "erase nobody").await;
+
+    let update = json!({
+        "TableName": "people", "Key": key, "UpdateExpression": "SET seen = :yes",
+        "ExpressionAttributeValues": {":yes": {"BOOL": true}},
+    });
+    let mut client = cluster.redis("eu-1");
+    let mut append = || drop(client.try_last("APPEND ada !").unwrap());
+    let mut update = || drop(cluster.call_tables("eu-1", "UpdateItem", &update).success());
+    let writes: [(&str, &str, &mut (dyn FnMut() + Send)); 2] = [
+        ("redis", "ada", &mut append),
+        ("tables", "--table people ada", &mut update),
+    ];
+
+    // Whether a write outlives a delete depends on their timing. Exit code 0 must be true either way.
+    for (keyspace, names, write) in writes {
+        let erase = format!("erase -k {keyspace} {names}");
+        let (code, printed) = erase_during(&cluster, &erase, write);
+        if code != Some(0) {
+            assert_eq!(code, Some(2), "{printed}");
+            assert_has(&printed, &["not complete: clients keep writing"]);
+            cluster.succeed("us-1", &erase);
+        }
+
+        for node in ["us-1", "eu-1"] {
+            let left = cluster.succeed(node, &format!("export --all -k {keyspace} -"));
+            assert!(!left.contains("Elm"), "{printed}\n{left}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_of_an_erasure_sees_one_new_member_behind_thousands_of_deleted_ones() {
+    let text = with_ports(&topology("hidden", &[("us", 1), ("eu", 1)]), &["redis"]);
+    let cluster = ProcessCluster::launch_with(&(text + REDIS_KEYSPACE), "--emulate-links").await;
+    let members = String::from_iter((0..6_000).map(|it| format!(" m{it}")));
+    let commands = format!("SELECT 2|SET adam 1|SADD ada{members}");
+    redis(&cluster, "us-1", "redis", &commands).await;
+    cluster.retry("us-1", "erase -k redis nobody").await;
+
+    let mut request = json!({"keys": ["ada"]});
+    let mut go_on = || {
+        let reply = cluster.post("us-1", "erasures/redis", &request);
+        let reply = reply.success().json();
+        request["after"] = reply["next"].clone();
+        reply
+    };
+
+    // An exchange now outlasts the time of a request, so the one that deletes ends before the check.
+    cluster.link("set us eu --rtt 600");
+    let deleted = std::iter::repeat_with(&mut go_on).find(|it| it["erased"]["keys"] == 1);
+    assert!(deleted.unwrap()["next"].is_string());
+    cluster.link("set us eu --rtt 4");
+    redis(&cluster, "us-1", "redis", "SELECT 2|SADD ada zzz").await;
+
+    let last = std::iter::repeat_with(go_on).find(|it| it["next"].is_null());
+    let erased = &last.unwrap()["erased"];
+    assert_eq!(
+        (&erased["keys"], &erased["repeats"]),
+        (&json!(1), &json!(1))
+    );
+    assert_eq!(cluster.redis("eu-1").call("SELECT 2|KEYS *"), "OK|adam");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_names_the_copies_and_the_names_that_it_has_not_found() {
+    let cluster = launch().await;
+    cluster.create_table("us-1", "shop", "orders").await;
+    cluster.create_table("us-1", "shop", "products").await;
+    let put = json!({"TableName": "orders", "Item": {"id": {"S": "ada"}}});
+    call_table(&cluster, "us-1", "PutItem", &put).await;
+    cluster.succeed("us-1", "set add ada tea");
+    cluster.succeed("us-1", "put bo 1");
+
+    cluster.succeed("us-1", "backup backups --skip-confined");
+    cluster.succeed("us-1", "restore backups -k default --as old");
+    cluster.succeed(
+        "us-1",
+        "restore backups -k shop --key orders --as-table earlier",
+    );
+
+    // This is what `xargs` makes of a file from Windows.
+    let mut erase = cluster.command("us-1", "erase");
+    let printed = expect_exit(0, erase.args(["\u{feff}ada\r", "bo\r"]));
+    assert_has(&printed, &[r#"under "bo\r", "\ufeffada\r"."#, "--file"]);
+
+    cluster.write("names", "\u{feff}ada\r\nbo\r\ncy\r\n");
+    assert_has(
+        &cluster.succeed("us-1", "erase --file names"),
+        &[
+            "Erased 2 keys in",
+            r#"Nothing was found under "cy"."#,
+            "keyspace old has data",
+            "keyspace patients was not searched for these names: it is stored only in eu",
+        ],
+    );
+
+    let findings = |line: &str| {
+        let printed = cluster.succeed("eu-1", &format!("erase --json {line}"));
+        let reply: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
+        reply["findings"].clone()
+    };
+    assert_eq!(
+        findings("--prefix b --yes"),
+        json!({"not_found": ["b"], "also_in": [{"keyspace": "old", "table": null}], "unchecked": []})
+    );
+    assert_eq!(
+        findings("-k shop --table orders ada bo"),
+        json!({"not_found": ["bo"], "also_in": [{"keyspace": "shop", "table": "earlier"}], "unchecked": []})
+    );
+
+    // What is erased is no copy, even while its records are only hidden.
+    assert_eq!(
+        findings("-k old ada bo"),
+        json!({"not_found": [], "also_in": [], "unchecked": []})
     );
 }

@@ -37,6 +37,7 @@ pub(crate) fn failure(why: &Error) -> Failure {
         | ErrorKind::ConditionFailed
         | ErrorKind::TooManySiblings
         | ErrorKind::CounterRange
+        | ErrorKind::StillWritten
         | ErrorKind::IdempotencyKeyReused
         | ErrorKind::TooManyParts
         | ErrorKind::WrongType

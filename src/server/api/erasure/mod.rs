@@ -1,10 +1,15 @@
 //! Deletes keys or items in all regions, with what their keyspace keeps of them on purpose.
 //!
-//! An ordinary delete removes only what its region has seen. So this region first gets all that the others have, then deletes, and
-//! then waits until they have the deletes. Every step may be repeated.
+//! An ordinary delete removes only what its region has seen. So this region first gets all that the others have, and then deletes.
+//!
+//! Until another region has the deletes, a write such as `APPEND` builds on the old value there, and may outlive them. So once all regions
+//! have the deletes, this one gets their changes again, and checks that the names have no data. If they have, it repeats the deletes.
+//! After a check that finds nothing, no region has a value on which a write could build. Every step may be repeated.
 
+mod copies;
 mod cursor;
 mod ledger;
+mod search;
 mod target;
 
 use std::collections::BTreeSet;
@@ -14,19 +19,18 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use sterna_core::state::forget::{ForgetData, ForgetRequest, Keys, RecordPage, Remnant};
 use sterna_core::state::tables::{ImageCursor, ImagePage};
 use sterna_core::{
-    Consistency, Data, Duration, Element, Feature, Operation, Outcome, RecordKey, RegionId,
-    Request, Timestamp, VersionVector,
+    Consistency, Duration, Element, Feature, Operation, Outcome, RecordKey, RegionId, Timestamp,
+    VersionVector,
 };
 use sterna_placement::{Keyspace, MergePolicy};
-use sterna_wire::erasure::{EraseRequest, Erased};
+use sterna_wire::erasure::{EraseRequest, Erased, Findings};
 use sterna_wire::hash_token;
 use tokio::time::Instant;
 
-use super::{
-    Api, Error, ErrorKind, MissingExpiry, NodeHandle, RequestContext, RequestOptions, region_name,
-};
+use super::{Api, Error, MissingExpiry, NodeHandle, RequestContext, RequestOptions};
 
-use cursor::{Cursor, Searches, Stage};
+use cursor::{Cursor, Pass, Searches, Stage};
+use search::{Partitions, Sighting};
 pub(crate) use target::Target;
 
 /// A request begins no further step after this time.
@@ -62,12 +66,24 @@ pub(crate) struct Deleted {
     pub(crate) next: Option<String>,
     pub(crate) percent: u64,
     pub(crate) erased: Erased,
+    pub(crate) findings: Option<Findings>,
+}
+
+/// What follows a step.
+enum Next {
+    /// Another step. So many percent of the stage are done.
+    Step(u64),
+    /// The client must have the cursor before the next step.
+    Reply,
+    End,
 }
 
 /// What one page of a search has found and deleted.
 struct DeletedPage {
     keys: usize,
     conflicts: usize,
+    /// The numbers of their names.
+    names: Vec<usize>,
     next: Option<Vec<u8>>,
 }
 
@@ -95,9 +111,11 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let until = Instant::now() + WORK_MAX;
 
         let percent = loop {
-            let percent = self.step(&mut cursor).await?;
-            if percent.is_none() || Instant::now() >= until {
-                break percent;
+            match self.step(&mut cursor).await? {
+                Next::End => break None,
+                Next::Reply => break Some(0),
+                Next::Step(percent) if Instant::now() >= until => break Some(percent),
+                Next::Step(_) => {}
             }
 
             // Another region may have created or restored the table, which this one learns only now.
@@ -110,6 +128,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
             next: percent.map(|_| cursor.encode()),
             percent: percent.unwrap_or(100),
             erased: cursor.erased,
+            findings: self.findings(cursor).filter(|_| percent.is_none()),
         })
     }
 
@@ -119,44 +138,81 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let place = (self.request.keyspace.id, self.api.own_region);
 
         let known = after.map(|it| Cursor::decode(it, &names)).transpose()?;
-        Ok(known.filter(|it| it.place == place).unwrap_or(Cursor {
-            place,
-            names,
-            generation: None,
-            stage: Stage::Gather,
-            erased: Erased::default(),
-        }))
+        let known = known.filter(|it| it.place == place);
+        Ok(known.unwrap_or_else(|| Cursor::new(place, names)))
     }
 
-    /// Returns how many percent of the stage are done, or `None` at the end of the last one.
-    async fn step(&self, cursor: &mut Cursor) -> Result<Option<u64>, Error> {
-        let generation = self.target.generation();
-        if !matches!(cursor.stage, Stage::Gather) && cursor.generation != generation {
-            (cursor.stage, cursor.generation) = (Stage::Records(Searches::new()), generation);
-        }
+    fn findings(&self, cursor: Cursor) -> Option<Findings> {
+        let found = cursor.found?;
+        let names = self.target.names(self.body).into_iter().enumerate();
+        let not_found = names.filter(|(number, _)| !found.contains(number));
 
-        match &mut cursor.stage {
-            Stage::Gather => {
+        Some(Findings {
+            not_found: not_found.map(|(_, name)| name).collect(),
+            also_in: cursor.copies.also_in,
+            unchecked: cursor.copies.unchecked,
+        })
+    }
+
+    async fn step(&self, cursor: &mut Cursor) -> Result<Next, Error> {
+        cursor.on_generation(self.target.generation());
+
+        match (&mut cursor.stage, cursor.pass) {
+            (Stage::Gather, _) => {
                 // With the first exchange, the regions find their conflicts. With the second, they pass those on.
                 let regions = &self.request.keyspace.regions;
                 self.replicate_from(regions).await?;
                 self.replicate_from(regions).await?;
 
                 cursor.stage = Stage::Records(Searches::new());
-                Ok(Some(0))
+                Ok(Next::Step(0))
             }
-            Stage::Records(searches) => {
-                if let Some(percent) = self.delete_pages(searches, &mut cursor.erased).await? {
-                    return Ok(Some(percent));
+            (Stage::Records(searches), Pass::Delete) => {
+                let pages = self.delete_pages(searches).await?;
+                let percent = searches.percent(self.searches.len());
+
+                if pages.is_empty() {
+                    self.replicate_from(&[self.api.own_region]).await?;
+                    cursor.on_pass_done();
+                }
+                for page in pages {
+                    page.count_in(cursor);
+                }
+                Ok(Next::Step(percent))
+            }
+            (Stage::Records(searches), Pass::Check) => {
+                match self.partitions().look(&self.searches, searches).await? {
+                    Sighting::NoneSoFar => Ok(Next::Step(searches.percent(self.searches.len()))),
+                    Sighting::Data => {
+                        // If this request went on to delete and then failed, its repetition would be a check that finds nothing.
+                        cursor.on_data_left()?;
+                        Ok(Next::Reply)
+                    }
+                    Sighting::None => {
+                        // The check may have relied on the delete or flush of a client, which the other regions must have, too.
+                        self.replicate_from(&[self.api.own_region]).await?;
+                        self.forget_last_writes().await?;
+
+                        cursor.on_pass_done();
+                        Ok(Next::Step(99))
+                    }
+                }
+            }
+            (Stage::Images(searches), _) => {
+                if let Some(percent) = self.blank_pages(searches, &mut cursor.erased).await? {
+                    return Ok(Next::Step(percent));
                 }
 
-                // The deletes add images of their own to the streams.
-                self.replicate_from(&[self.api.own_region]).await?;
-                self.forget_last_writes().await?;
-                cursor.stage = Stage::Images(Searches::new());
-                Ok(Some(99))
+                let has_more = self.search_for_copies(&mut cursor.copies).await;
+                Ok(if has_more { Next::Step(99) } else { Next::End })
             }
-            Stage::Images(searches) => self.blank_pages(searches, &mut cursor.erased).await,
+        }
+    }
+
+    fn partitions(&self) -> Partitions<'a, N> {
+        Partitions {
+            api: self.api,
+            request: self.request,
         }
     }
 
@@ -225,57 +281,37 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         operation: Operation,
         why: &str,
     ) -> Result<VersionVector, Error> {
-        let outcome = self.call(Some(region), operation).await;
+        let partitions = self.partitions();
+        let outcome = partitions.call(Some(region), operation).await;
         let Outcome::Replicated(changes) = outcome else {
-            return Err(self.failure(&outcome, Some(region), why));
+            return Err(partitions.failure(&outcome, Some(region), why));
         };
         Ok(changes)
     }
 
-    fn failure(&self, outcome: &Outcome, region: Option<RegionId>, why: &str) -> Error {
-        if matches!(outcome, Outcome::Refused(_)) {
-            return self.api.error(outcome, self.request);
-        }
-
-        let region = region_name(&self.api.topology, region.unwrap_or(self.api.own_region));
-        let message = format!(
-            "the erasure is not complete: region {region} {why}. It needs all regions of the keyspace: see `sterna status`, and then try again"
-        );
-        Error::new(ErrorKind::Unavailable, message)
-    }
-
-    /// Takes a page of a few searches for records. Returns how many percent are done, or `None` if none was left.
+    /// Takes a page of a few searches for records. Returns no page if none was left.
     async fn delete_pages(
         &self,
         searches: &mut Searches<Vec<u8>>,
-        erased: &mut Erased,
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<Vec<DeletedPage>, Error> {
         let pages = searches.next_pages(self.searches.len());
-        if pages.is_empty() {
-            return Ok(None);
-        }
-
         let numbers = Vec::from_iter(pages.iter().map(|(number, _)| *number));
+
         let pages = pages
             .into_iter()
             .map(|(number, at)| self.delete_page(number, at));
+        let mut pages = try_join_all(pages).await?;
 
-        for (number, page) in numbers.into_iter().zip(try_join_all(pages).await?) {
-            erased.keys += page.keys as u64;
-            erased.conflicts += page.conflicts as u64;
-            searches.on_page(number, page.next);
+        for (number, page) in numbers.into_iter().zip(&mut pages) {
+            searches.on_page(number, page.next.take());
         }
-        Ok(Some(searches.percent(self.searches.len())))
+        Ok(pages)
     }
 
     async fn delete_page(&self, number: usize, at: Option<Vec<u8>>) -> Result<DeletedPage, Error> {
         let (partition, keys) = self.searches.get(number).ok_or_else(Error::bad_cursor)?;
-        let find = ForgetRequest::FindRecords(keys.clone(), at.unwrap_or_default());
-        let ForgetData::Records(RecordPage { found, next }) =
-            self.ask(None, *partition, find).await?
-        else {
-            return Err(Error::wrong_answer());
-        };
+        let RecordPage { found, next } = self.partitions().find(*partition, keys, at).await?;
+        let names = self.target.numbers_of(&found, self.request.keyspace);
 
         let is_conflict = |it: &RecordKey| matches!(it.element, Element::Conflict(_));
         let (conflicts, data): (Vec<_>, Vec<_>) = found.into_iter().partition(is_conflict);
@@ -290,6 +326,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let page = DeletedPage {
             keys: data.chunk_by(is_one_key).count(),
             conflicts: conflicts.len(),
+            names,
             next,
         };
 
@@ -357,7 +394,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         partition: u16,
         find: ForgetRequest,
     ) -> Result<ImagePage, Error> {
-        let ForgetData::Images(page) = self.ask(region, partition, find).await? else {
+        let ForgetData::Images(page) = self.partitions().ask(region, partition, find).await? else {
             return Err(Error::wrong_answer());
         };
 
@@ -373,34 +410,24 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         remnants: Vec<Remnant>,
     ) -> Result<(), Error> {
         if !remnants.is_empty() {
-            self.ask(region, partition, ForgetRequest::Forget(remnants))
-                .await?;
+            let forget = ForgetRequest::Forget(remnants);
+            self.partitions().ask(region, partition, forget).await?;
         }
         Ok(())
     }
+}
 
-    async fn ask(
-        &self,
-        region: Option<RegionId>,
-        partition: u16,
-        request: ForgetRequest,
-    ) -> Result<ForgetData, Error> {
-        let operation = Operation::Forget(partition, Box::new(request));
-        let outcome = self.call(region, operation).await;
-        if let Outcome::Read(Data::Forget(data), _) = outcome {
-            return Ok(*data);
+impl DeletedPage {
+    fn count_in(self, cursor: &mut Cursor) {
+        // A repetition finds the same keys again, while each conflict is blanked only once.
+        if cursor.erased.repeats == 0 {
+            cursor.erased.keys += self.keys as u64;
         }
+        cursor.erased.conflicts += self.conflicts as u64;
 
-        Err(self.failure(&outcome, region, "does not answer"))
-    }
-
-    async fn call(&self, region: Option<RegionId>, operation: Operation) -> Outcome {
-        let request = Request {
-            region,
-            wait: self.request.timeout,
-            ..Request::new(self.request.keyspace.id, operation, Consistency::Regional)
-        };
-        self.api.node.call(request, self.request.timeout).await
+        if let Some(found) = &mut cursor.found {
+            found.extend(self.names);
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use sterna_core::tables::{ItemKey, TableRef};
 use sterna_core::{Element, RecordKey};
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_tables::{Item, KeySchema, Table, Value, check_table_name};
+use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Deletion, Json, PrimaryKey, TableChange};
 use sterna_wire::erasure::{EraseRequest, NAMES_MAX, Name, NameHash};
 
@@ -19,7 +20,7 @@ use crate::api::{
 };
 
 /// The names of an erasure, after they were checked.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Target {
     Keys(BTreeSet<Bytes>),
     Prefix(Bytes),
@@ -163,6 +164,43 @@ impl Target {
         searches
     }
 
+    /// The numbers of the names under which a search has found these records, in the order of [`Self::names`].
+    pub(super) fn numbers_of(&self, records: &[RecordKey], keyspace: &Keyspace) -> Vec<usize> {
+        match self {
+            Self::Keys(keys) => {
+                let found = records.iter().map(|it| key_of(it, keyspace).1);
+                let found = BTreeSet::from_iter(found);
+
+                let keys = keys.iter().enumerate();
+                keys.filter_map(|(number, key)| found.contains(key).then_some(number))
+                    .collect()
+            }
+            Self::Prefix(_) => Vec::from_iter(records.first().map(|_| 0)),
+            Self::Items { partition_keys, .. } => {
+                let found = records.iter().filter_map(|record| {
+                    // A conflict has the key of its item.
+                    let item = RecordKey::new(record.key.clone(), Element::TableItem(Bytes::new()));
+                    ItemKey::of_record(&item).map(|(_, _, key)| key.partition)
+                });
+                let found = BTreeSet::from_iter(found);
+
+                let keys = partition_keys.iter().map(|it| Bytes::from(it.encode()));
+                keys.enumerate()
+                    .filter_map(|(number, key)| found.contains(&key).then_some(number))
+                    .collect()
+            }
+        }
+    }
+
+    /// Its names, in the form in which the request has them.
+    pub(super) fn names(&self, body: &EraseRequest) -> Vec<serde_json::Value> {
+        match self {
+            Self::Keys(keys) => keys.iter().map(|it| json!(Blob(it.clone()))).collect(),
+            Self::Prefix(prefix) => vec![json!(Blob(prefix.clone()))],
+            Self::Items { .. } => body.partition_keys.clone(),
+        }
+    }
+
     /// The hashes by which a restore knows the names.
     pub(super) fn hashes(&self, salt: &str) -> Vec<NameHash> {
         match self {
@@ -244,10 +282,7 @@ pub(super) fn deletion(record: &RecordKey, keyspace: &Keyspace) -> Option<Change
         return Some(ChangeRecord::of_table(table.as_bytes(), generation, change));
     }
 
-    let (database, key) = match keyspace.merge {
-        MergePolicy::Redis => client_key(&record.key),
-        MergePolicy::Lww | MergePolicy::Siblings | MergePolicy::Tables => (0, record.key.clone()),
-    };
+    let (database, key) = key_of(record, keyspace);
     let deletion = match record.element {
         _ if keyspace.merge == MergePolicy::Redis => Deletion::Key,
         Element::Value => Deletion::Value,
@@ -272,4 +307,12 @@ pub(super) fn deletion(record: &RecordKey, keyspace: &Keyspace) -> Option<Change
         database,
         change,
     })
+}
+
+/// The database of a record, and its key as clients name it.
+fn key_of(record: &RecordKey, keyspace: &Keyspace) -> (u8, Bytes) {
+    match keyspace.merge {
+        MergePolicy::Redis => client_key(&record.key),
+        MergePolicy::Lww | MergePolicy::Siblings | MergePolicy::Tables => (0, record.key.clone()),
+    }
 }

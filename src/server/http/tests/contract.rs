@@ -10,7 +10,7 @@ use super::client::Server;
 use crate::api::ErrorKind;
 
 /// All codes with names of their own.
-const CODES: [Code; 34] = [
+const CODES: [Code; 35] = [
     Code::NotFound,
     Code::NoLink,
     Code::NoRoute,
@@ -35,6 +35,7 @@ const CODES: [Code; 34] = [
     Code::Api(ErrorKind::ConditionFailed),
     Code::Api(ErrorKind::TooManySiblings),
     Code::Api(ErrorKind::CounterRange),
+    Code::Api(ErrorKind::StillWritten),
     Code::Api(ErrorKind::IdempotencyKeyReused),
     Code::Api(ErrorKind::TooManyParts),
     Code::Api(ErrorKind::WrongType),
