@@ -28,8 +28,8 @@ use tokio::sync::Semaphore;
 use super::node_handle::NodeHandle;
 use crate::node::{
     Account, ChangeProgress, ClientWrites, IncomingQuestion, KeyspaceSizes, MetadataChange,
-    NoAnswer, NodeStats, NotReady, PartitionDigest, PeerAnswer, SharedClientStatus, Subscriber,
-    TopologyChangeError, Trackers,
+    NoAnswer, NodeStats, NotReady, PartitionDigest, PeerAnswer, SharedClientStatus, Subject,
+    Subscriber, TopologyChangeError, Trackers,
 };
 
 /// Partitions of the cluster.
@@ -422,7 +422,7 @@ impl NodeHandle for Arc<Fake> {
         self.ask(target, question, timeout).await
     }
 
-    async fn next_question(&self) -> Option<IncomingQuestion> {
+    async fn next_question(&self, _: Subject) -> Option<IncomingQuestion> {
         None
     }
 

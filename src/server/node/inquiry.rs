@@ -25,6 +25,29 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Relays are tried if there is no answer this long after two round trips.
 const RELAY_AFTER: Duration = Duration::from_millis(100);
 
+/// What a question is about. Clients cause those about keys, and must not crowd out those on which the health of the cluster depends. So
+/// each subject has its own lane and its own queue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Subject {
+    /// The nodes and their work.
+    Cluster,
+    /// The keys of a keyspace.
+    Keys,
+}
+
+impl Subject {
+    fn of(keyspace: Option<KeyspaceId>) -> Self {
+        keyspace.map_or(Self::Cluster, |_| Self::Keys)
+    }
+
+    fn lane(self) -> Lane {
+        match self {
+            Self::Cluster => Lane::Questions,
+            Self::Keys => Lane::Published,
+        }
+    }
+}
+
 /// An answer, and the route that it took.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerAnswer<T> {
@@ -69,10 +92,33 @@ pub(super) struct Inquiries {
     last_id: AtomicU64,
     /// For each open question, the channel for its replies.
     open: Mutex<BTreeMap<u64, mpsc::Sender<Reply>>>,
-    incoming: mpsc::Sender<IncomingQuestion>,
-    unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
-    redis_incoming: mpsc::Sender<IncomingQuestion>,
-    redis_unanswered: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
+    about_cluster: QuestionQueue,
+    about_keys: QuestionQueue,
+    for_redis: QuestionQueue,
+}
+
+/// Questions that wait for their answers.
+#[derive(Debug)]
+struct QuestionQueue {
+    sender: mpsc::Sender<IncomingQuestion>,
+    receiver: sync::Mutex<mpsc::Receiver<IncomingQuestion>>,
+}
+
+impl QuestionQueue {
+    fn new(capacity: usize) -> Self {
+        let (sender, receiver) = mpsc::channel(capacity);
+        let receiver = sync::Mutex::new(receiver);
+        Self { sender, receiver }
+    }
+
+    /// If the queue is full, the asker times out.
+    fn push(&self, question: IncomingQuestion) {
+        _ = self.sender.try_send(question);
+    }
+
+    async fn next(&self) -> Option<IncomingQuestion> {
+        self.receiver.lock().await.recv().await
+    }
 }
 
 /// Forgets a question when it is dropped.
@@ -86,16 +132,20 @@ impl Drop for OpenQuestion<'_> {
 
 impl Inquiries {
     pub(super) fn new() -> Self {
-        let (incoming, unanswered) = mpsc::channel(QUESTIONS_MAX);
-        let (redis_incoming, redis_unanswered) = mpsc::channel(REDIS_QUESTIONS_MAX);
         Self {
             // Random, because a relay may still deliver answers that were meant for this node's previous process.
             last_id: AtomicU64::new(fastrand::u64(..)),
             open: Mutex::default(),
-            incoming,
-            unanswered: sync::Mutex::new(unanswered),
-            redis_incoming,
-            redis_unanswered: sync::Mutex::new(redis_unanswered),
+            about_cluster: QuestionQueue::new(QUESTIONS_MAX),
+            about_keys: QuestionQueue::new(QUESTIONS_MAX),
+            for_redis: QuestionQueue::new(REDIS_QUESTIONS_MAX),
+        }
+    }
+
+    fn queue(&self, subject: Subject) -> &QuestionQueue {
+        match subject {
+            Subject::Cluster => &self.about_cluster,
+            Subject::Keys => &self.about_keys,
         }
     }
 
@@ -154,12 +204,7 @@ impl Handle {
             ..inquiry
         };
 
-        // Clients cause the questions about keys, and could crowd out those on which the health of the cluster depends.
-        let lane = if keyspace.is_some() {
-            Lane::Published
-        } else {
-            Lane::Questions
-        };
+        let lane = Subject::of(keyspace).lane();
         let send = |to| shared.send_inquiry(lane, to, inquiry.clone());
 
         let began = Instant::now();
@@ -216,13 +261,12 @@ impl Handle {
 
     /// Waits for a question of [`Self::ask_redis`].
     pub async fn next_redis_question(&self) -> Option<IncomingQuestion> {
-        let questions = &self.shared.inquiries.redis_unanswered;
-        questions.lock().await.recv().await
+        self.shared.inquiries.for_redis.next().await
     }
 
     /// Waits for a question of another node.
-    pub async fn next_question(&self) -> Option<IncomingQuestion> {
-        self.shared.inquiries.unanswered.lock().await.recv().await
+    pub async fn next_question(&self, subject: Subject) -> Option<IncomingQuestion> {
+        self.shared.inquiries.queue(subject).next().await
     }
 
     /// Sends the answer to a question, or an error, back along the question's route.
@@ -279,11 +323,11 @@ impl NodeState {
         };
         match inquiry.body {
             InquiryBody::Question(body) if target == self.node => {
-                // If the queue is full, the asker times out.
-                _ = self.inquiries.incoming.try_send(question(body));
+                let subject = Subject::of(inquiry.keyspace);
+                self.inquiries.queue(subject).push(question(body));
             }
             InquiryBody::RedisQuestion(body) => {
-                _ = self.inquiries.redis_incoming.try_send(question(body));
+                self.inquiries.for_redis.push(question(body));
             }
             InquiryBody::Question(_) => {
                 if from == asker && !self.send_inquiry(lane, target, inquiry) {

@@ -46,7 +46,7 @@ pub use clock::Clock;
 pub use founding::{has_no_version, store_revision, stored_revision};
 pub use handle::{Handle, NodeStats, PartitionDigest};
 pub use inbox::{InvalidationQueue, StaleKeys};
-pub use inquiry::{IncomingQuestion, NoAnswer, PeerAnswer};
+pub use inquiry::{IncomingQuestion, NoAnswer, PeerAnswer, Subject};
 pub use latency::LatencySummary;
 pub use membership::files::complete_joining;
 pub(crate) use membership::twins::TWIN_SEPARATOR;
