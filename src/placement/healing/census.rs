@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sterna_core::node::{GroupView, Layout, Voter};
+use sterna_core::node::{DiskSpace, GroupView, Layout, METADATA, Voter};
 use sterna_core::{Duration, NodeId, PartitionId, RegionId};
 
 use super::{Contact, Testimony};
@@ -189,6 +189,20 @@ impl<'a> Census<'a> {
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         let testimony = self.testimonies.get(&node);
         testimony.is_some_and(|it| !it.is_stopping)
+    }
+
+    /// Whether a node is no voter of a group, and lacks the disk space to become one. The group cannot move meanwhile.
+    ///
+    /// The free space alone does not tell, because a copy that was deleted waits until all of it fits.
+    pub(super) fn lacks_room(&self, node: NodeId, (_, partition): GroupId, group: &Group) -> bool {
+        // The copies of the topology never pause.
+        if group.view.has_voter(node) || partition.keyspace == METADATA {
+            return false;
+        }
+
+        let testimony = self.testimonies.get(&node);
+        let is_paused = testimony.is_some_and(|it| it.paused.contains(&partition));
+        is_paused || self.disk_space(node) > DiskSpace::Enough
     }
 
     /// The longest time that a majority of a region states about one of its nodes.

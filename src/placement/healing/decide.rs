@@ -310,16 +310,18 @@ impl Census<'_> {
 
     /// A node of a region that is out, and still a voter of a group that can replace it.
     ///
-    /// A group cannot if its substitute has died, too. That one must then go out next, and must not wait for this.
+    /// A group cannot if its substitute has died, too. That one must then go out next, and must not wait for this. Nor can it while its
+    /// substitute lacks disk space, which may last until an operator comes.
     fn node_being_replaced(&self, region: &Region) -> Option<NodeId> {
-        let can_move = self.groups().values().filter(|group| {
-            let is_available = |node: &NodeId| self.is_up(*node) || group.view.has_voter(*node);
+        let can_move = self.groups().iter().filter(|(id, group)| {
+            let can_copy = |node: NodeId| self.is_up(node) && !self.lacks_room(node, **id, group);
+            let is_available = |node: &NodeId| group.view.has_voter(*node) || can_copy(*node);
             group.leader.is_some() && group.wanted.iter().all(is_available)
         });
 
         let nodes = region.nodes.iter().map(|node| node.id);
         let mut out = nodes.filter(|node| self.topology.out.contains(node));
-        out.find(|node| can_move.clone().any(|it| it.view.has_voter(*node)))
+        out.find(|node| can_move.clone().any(|(_, it)| it.view.has_voter(*node)))
     }
 
     /// A group of a new keyspace that has no leader yet, and that a step may move. It would lose its named founders, and then need all
@@ -349,13 +351,13 @@ impl Census<'_> {
     fn group_at_risk(&self, next: &Layout) -> Option<GroupId> {
         let (id, _) = placed_groups(next).find(|(id, wanted)| {
             let group = self.groups().get(id);
-            group.is_some_and(|it| self.spends_last_majority(it, wanted))
+            group.is_some_and(|it| self.spends_last_majority(*id, it, wanted))
         })?;
         Some(id)
     }
 
     /// A group with fewer than three replicas never has a spare one, so it would keep the node out for good.
-    fn spends_last_majority(&self, group: &Group, wanted: &[NodeId]) -> bool {
+    fn spends_last_majority(&self, id: GroupId, group: &Group, wanted: &[NodeId]) -> bool {
         let moves = wanted.iter().any(|it| !group.wanted.contains(it));
         if !moves || group.is_unreplicated() || group.view.spare() > 0 {
             return false;
@@ -368,22 +370,28 @@ impl Census<'_> {
             |node: NodeId| group.leader.is_some() && group.view.failed().any(|it| it == node);
         let working = wanted
             .iter()
-            .filter(|it| self.is_up(**it) && !is_behind(**it));
+            .filter(|it| self.is_up(**it) && !is_behind(**it) && !self.lacks_room(**it, id, group));
         let gains_spare = working.count() > wanted.len() / 2 + 1;
 
         loses_replica && !gains_spare
     }
 
+    /// A node that gets further replicas by a step, and lacks the space for them beside those that it has yet to copy.
     fn node_without_space(&self, step: Step, layout: &Layout) -> Option<NodeId> {
         let mut copies: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut receivers = BTreeSet::new();
         for (id, wanted) in placed_groups(layout) {
             let Some(group) = self.groups().get(&id) else {
                 continue;
             };
             for node in wanted.iter().filter(|it| !group.view.has_voter(**it)) {
                 *copies.entry(*node).or_default() += group.view.bytes;
+                if !group.wanted.contains(node) {
+                    receivers.insert(*node);
+                }
             }
         }
+        copies.retain(|node, _| receivers.contains(node));
 
         let limit = self.topology.limits.disk_low_bytes;
         let reserve = limit.saturating_mul(RESERVE_FACTOR);

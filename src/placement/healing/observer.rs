@@ -45,6 +45,8 @@ pub struct Testimony {
     pub groups: Vec<(PartitionId, GroupView)>,
     /// See [`View::votes`].
     pub votes: Vec<(PartitionId, bool)>,
+    /// The partitions whose copies wait for space on its disk.
+    pub paused: Vec<PartitionId>,
     /// Whether it has met most regions; see [`Observer::on_regions`].
     pub has_met_regions: bool,
     /// See [`Membership::files_differ`](crate::membership::Membership::files_differ).
@@ -149,12 +151,16 @@ impl Observer {
 
     /// The part of a testimony that follows from the node's observations and its view. The caller adds the facts about its process.
     pub fn testimony(&self, epoch: u64, topology: &Topology, view: &View) -> Testimony {
+        let copies = view.catching_up.iter();
+        let paused = copies.filter(|(_, it)| it.pause.is_some());
+
         Testimony {
             epoch,
             contacts: self.contacts.clone().into_iter().collect(),
             silent: Some(view.silent.clone()),
             groups: view.groups.clone().into_iter().collect(),
             votes: view.votes.clone().into_iter().collect(),
+            paused: paused.map(|(partition, _)| *partition).collect(),
             has_met_regions: self.has_met_regions(topology),
             ..Testimony::default()
         }

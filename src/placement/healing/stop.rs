@@ -96,7 +96,7 @@ impl Census<'_> {
             return Some(Need::Majority);
         }
 
-        let lists = self.lists_with(node, group)?;
+        let lists = self.lists_with(node, id, group)?;
         let working = BTreeSet::from_iter(group.working_voters());
         let space = self.space_needed(node, id, &working);
 
@@ -128,15 +128,21 @@ impl Census<'_> {
     }
 
     /// The lists of voters of which a group needs a majority each. `None` if a node is in none of them, and is not about to be.
-    fn lists_with(&self, node: NodeId, group: &Group) -> Option<Vec<Vec<NodeId>>> {
+    fn lists_with(&self, node: NodeId, id: GroupId, group: &Group) -> Option<Vec<Vec<NodeId>>> {
         if group.view.has_voter(node) {
             let lists = group.view.voters.iter();
             let lists = lists.map(|list| list.iter().map(|it| it.node).collect());
             return Some(lists.collect());
         }
 
-        // A replica that has caught up may become a voter at any moment, and then another one ceases to be.
-        let is_joining = group.wanted.contains(&node) && self.is_up(node);
+        // A replica that has caught up may become a voter at any moment, and then another one ceases to be. That cannot happen while a
+        // copy waits for disk space, and its node may have to stop to get a larger disk.
+        let is_joining = group.wanted.contains(&node)
+            && self.is_up(node)
+            && !group
+                .wanted
+                .iter()
+                .any(|it| self.lacks_room(*it, id, group));
         is_joining.then(|| vec![group.wanted.clone()])
     }
 

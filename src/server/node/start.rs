@@ -269,6 +269,10 @@ impl RunningNode {
             node.await_roster(awaited.iter().map(|name| NodeId::of(name)));
         }
 
+        if options.mode == StartMode::ExportOnly {
+            node.set_export_only();
+        }
+
         protect_files(data.clone()).await;
         tracing::info!(node = me.name, region = region.name, "store is open");
         tracing::debug!(

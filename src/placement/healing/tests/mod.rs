@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sterna_core::node::{GroupView, View, Voter};
-use sterna_core::{Duration, NodeId, RegionId, Time};
+use sterna_core::{Duration, KeyspaceId, NodeId, PartitionId, RegionId, Time};
 
 use super::census::placed_groups;
 use super::{Census, Contact, Observer, Obstacle, Step, Testimony};
@@ -31,6 +31,16 @@ fn text(nodes: &[&str]) -> String {
         }
     }
     text + "[[keyspace]]\nname = 'k'\nmerge = 'lww'\n"
+}
+
+/// Says that the copies of a node wait for disk space, in the two ways that a testimony has.
+fn lacks_of_room() -> [fn(&mut Testimony); 2] {
+    let has_deleted_copies = |testimony: &mut Testimony| {
+        let keyspace = KeyspaceId::of("k");
+        let partitions = (0..32).map(|index| PartitionId { keyspace, index });
+        testimony.paused = partitions.collect();
+    };
+    [|it| it.free_bytes = GB - 1, has_deleted_copies]
 }
 
 fn id(name: &str) -> NodeId {
@@ -263,7 +273,7 @@ fn nothing_moves_before_a_new_keyspace_has_its_leaders() {
         Some(Ok(Step::PutOut(id("a1"))))
     );
 
-    let new = sterna_core::KeyspaceId::of("k").0;
+    let new = KeyspaceId::of("k").0;
     let disks = SIX.iter().map(|it| (id(it).0, 1));
     cluster.revision.founders.insert(new, disks.collect());
     let plan = cluster.plan_with("a1", elections);

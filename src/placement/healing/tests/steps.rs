@@ -2,8 +2,9 @@
 
 use sterna_core::KeyspaceId;
 use sterna_core::growth::Decision;
+use sterna_core::node::METADATA;
 
-use super::{Cluster, SIX, WAIT, id, text};
+use super::{Cluster, SIX, WAIT, id, lacks_of_room, text};
 use crate::ChangeEntry;
 use crate::healing::{Obstacle, Step};
 
@@ -108,6 +109,36 @@ fn a_new_keyspace_that_needs_the_dead_node_does_not_keep_it_in() {
     founders.insert(KeyspaceId::of("cache").0, disks.collect());
 
     assert_eq!(cluster.plan("a1"), Some(Ok(Step::PutOut(id("a1")))));
+}
+
+#[test]
+fn a_substitute_without_room_holds_up_no_other_replacement() {
+    // The copies of the topology never pause, so the nodes that die have no replica of it.
+    let mut cluster = Cluster::new(SIX, &[]);
+    let spare_of = |zone: [&'static str; 2]| {
+        let has_topology = |name: &str| {
+            let votes = cluster.testimonies().remove(&id(name)).unwrap().votes;
+            votes.iter().any(|(it, _)| it.keyspace == METADATA)
+        };
+        if has_topology(zone[0]) {
+            [zone[1], zone[0]]
+        } else {
+            zone
+        }
+    };
+    let ([first, substitute], [second, _]) = (spare_of(["a1", "a2"]), spare_of(["b1", "b2"]));
+
+    cluster.down = vec![id(first), id(second)];
+    cluster.take(Step::PutOut(id(first)));
+    assert_eq!(
+        cluster.plan(second),
+        Some(Err(Obstacle::Replacing(id(first))))
+    );
+
+    for lack in lacks_of_room() {
+        let plan = cluster.plan_with(second, |all| lack(all.get_mut(&id(substitute)).unwrap()));
+        assert_eq!(plan, Some(Ok(Step::PutOut(id(second)))));
+    }
 }
 
 #[test]

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::node::Voter;
+use sterna_core::node::{METADATA, Voter};
 use sterna_core::{Duration, NodeId, Time};
 
-use super::{Cluster, SIX, id, text};
+use super::{Cluster, SIX, id, lacks_of_room, text};
 use crate::healing::StopVerdict::{Granted, Needed, Queued};
-use crate::healing::{Need, RESERVED_FOR, StopQueue, StopTickets, StopVerdict, Testimony};
+use crate::healing::{Need, RESERVED_FOR, Step, StopQueue, StopTickets, StopVerdict, Testimony};
 
 const THREE: &[&str] = &["a1", "b1", "c1"];
 
@@ -108,6 +108,28 @@ fn a_group_that_changes_its_voters_needs_a_majority_of_both_lists() {
         }
     });
     assert_eq!(stoppable, "a2 b2 c1 c2");
+}
+
+#[test]
+fn a_node_whose_copies_wait_for_room_may_stop() {
+    // Some groups get two new replicas, on a2 and b2.
+    let mut cluster = Cluster::new(SIX, &[]);
+    cluster.take(Step::PutOut(id("a1")));
+    cluster.take(Step::PutOut(id("b1")));
+
+    let is_needed = |edit: fn(&mut Testimony)| {
+        cluster.look(
+            |all| edit(of(all, "a2")),
+            |census, _| {
+                let mut needs = census.groups_that_need(id("a2"));
+                needs.any(|((_, it), group, _)| {
+                    it.keyspace != METADATA && !group.view.has_voter(id("a2"))
+                })
+            },
+        )
+    };
+    assert!(is_needed(|_| {}));
+    assert_eq!(lacks_of_room().map(is_needed), [false, false]);
 }
 
 /// Nodes with real queues.
