@@ -80,6 +80,11 @@ impl Limits {
     pub const RESTORED_SIBLINGS_MAX: usize = 4 * 4096;
     /// Their bytes: what two regions can write. A record must fit into a message between nodes.
     pub const RESTORED_SIBLINGS_BYTES_MAX: usize = 48 << 20;
+
+    /// The free space below which unfinished copies are deleted: halfway between the two limits of the disk.
+    pub fn disk_scarce_bytes(&self) -> u64 {
+        self.disk_full_bytes.midpoint(self.disk_low_bytes)
+    }
 }
 
 impl Default for Limits {

@@ -40,7 +40,8 @@ pub use protocol::{
     Answer, Attempt, Changed, ClientStatus, ClockReading, ConsensusMessages, DiskSpace, Fence,
     Fenced, Forward, Hello, Input, Inquiry, InquiryBody, Invalidation, LogPosition, Message,
     MessageNumber, NodeReport, Output, Parcel, ProcessId, Publication, ReadClaim, Recollection,
-    Report, RequestId, SnapshotChunk, Topic, TopicKind, TrackingMessage, VersionReport,
+    Report, RequestId, RoomReading, SnapshotChunk, Topic, TopicKind, TrackingMessage,
+    VersionReport,
 };
 pub use pubsub::{Audience, Gateway, GatewayAction, PeerChange, Probe, Subscriptions};
 pub use status::{
@@ -140,7 +141,12 @@ impl Node {
             node.services.see_timestamp(clocks, closed_timestamp);
             let partition = applied.partition;
             let step = &mut StepContext::new(clocks, &node.context, &mut node.services);
-            let replica = Replica::new(saved, applied, step);
+            let mut replica = Replica::new(saved, applied, step);
+
+            // The node may have stopped amid a snapshot. Nothing says whether the deleted log was a voter's, and the group may need it.
+            if node.context.deleted.contains(partition) {
+                replica.on_voter_log_deleted();
+            }
             node.replicas.insert(partition, replica);
         }
         node.resume_deletions(clocks, store)?;
@@ -242,7 +248,7 @@ impl Node {
                 self.context.disk_space = space;
                 self.transfer_leaderships(clocks.time);
             }
-            Input::Room(bytes) => self.context.room_bytes = bytes,
+            Input::Room(reading) => self.context.room = reading,
             Input::Layout(layout) => self.on_layout(clocks, *layout),
             Input::DiskReading(reading) => self.on_disk_reading(clocks.time, reading),
             Input::LogEnd(end) => self.context.log_end = end,
@@ -477,9 +483,8 @@ impl Node {
             }
 
             // The filling of a region is a copy, too. Its sender pauses when enough merges wait here.
-            let is_paused = replica.is_filling()
-                && merge.brings_records()
-                && (self.context.lacks_room_for(partition) || room.is_any_lacking(partition));
+            let is_paused =
+                merge.brings_records() && replica.is_filling_paused(&self.context, room);
 
             let Some(mut leading) = replica.leading() else {
                 return Proposal::Rejected;
@@ -586,7 +591,7 @@ impl Node {
     /// Finds out how much disk space the running copies leave for those that are paused.
     fn count_room(&mut self, now: Time) {
         let claims = self.replicas.values().map(Replica::claimed_bytes);
-        let unclaimed = claims.fold(self.context.room_bytes, u64::saturating_sub);
+        let unclaimed = claims.fold(self.context.room.free_bytes, u64::saturating_sub);
         self.services.room.on_tick(now, unclaimed);
     }
 

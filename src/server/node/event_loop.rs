@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
     ClientStatus, ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, Layout, METADATA,
-    Message, Node, Output, Report, RequestId, TICK,
+    Message, Node, Output, Report, RequestId, RoomReading, TICK,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use sterna_net::{Lane, NetEvent};
@@ -442,7 +442,11 @@ impl EventLoop {
             Input::ArchiveBudget(archive_budget(limits, free, archived)),
         );
 
-        let room = free.saturating_sub(limits.disk_low_bytes);
+        let room = RoomReading {
+            free_bytes: free,
+            low_bytes: limits.disk_low_bytes,
+            scarce_bytes: limits.disk_scarce_bytes(),
+        };
         self.node.step(now, Input::Room(room));
 
         if topology.growth.is_some() {
@@ -673,8 +677,8 @@ fn log_report(shared: &NodeState, report: &Report) {
         Report::CopyPaused(partition, Some(pause)) => tracing::warn!(
             node,
             partition = name_partition(partition),
-            needed_bytes = pause.needed_bytes,
-            "the copy of this replica is {} for lack of disk space, and goes on when there is room above `disk_low_bytes`",
+            needs_free_bytes = pause.needed_bytes,
+            "the copy of this replica is {} for lack of disk space, and goes on when there is room",
             if pause.is_deleted {
                 "deleted"
             } else {

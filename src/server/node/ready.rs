@@ -103,7 +103,7 @@ pub(super) fn space(limits: &Limits, free: u64, has_copy: bool) -> DiskSpace {
         DiskSpace::Full
     } else if free >= limits.disk_low_bytes {
         DiskSpace::Enough
-    } else if free < limits.disk_full_bytes.midpoint(limits.disk_low_bytes) {
+    } else if free < limits.disk_scarce_bytes() {
         DiskSpace::Scarce
     } else if has_copy {
         DiskSpace::Borrowed

@@ -14,7 +14,9 @@ use crate::node::cluster::{
     DiskDelay, DiskHistory, DiskId, DiskMeter, Layout, METADATA, RegionClock, Witnessing, node_of,
     replica_id,
 };
-use crate::node::protocol::{ClockReading, DiskSpace, Hello, NodeReport, ProcessId, Recollection};
+use crate::node::protocol::{
+    ClockReading, DiskSpace, Hello, NodeReport, ProcessId, Recollection, RoomReading,
+};
 use crate::node::timing::{FAR_NODE_TIMEOUT, NODE_TIMEOUT, UNHEARD_LIFE};
 use crate::replicate::Settings;
 use crate::{Duration, Eviction, NodeId, PartitionId, RegionId, Time};
@@ -151,7 +153,7 @@ pub(super) struct Context {
     pub(super) deleted: DeletedReplicas,
     pub(super) disk_space: DiskSpace,
     /// See [`Input::Room`](crate::node::Input::Room).
-    pub(super) room_bytes: u64,
+    pub(super) room: RoomReading,
     /// See [`Input::ArchiveBudget`](crate::node::Input::ArchiveBudget).
     pub(super) archive_budget: u64,
     pub(super) disk_meter: DiskMeter,
@@ -160,6 +162,8 @@ pub(super) struct Context {
     /// Whether a neighbour has a clearly faster store.
     pub(super) is_outpaced: bool,
     pub(super) is_stopping: bool,
+    /// See [`Node::set_export_only`](crate::node::Node::set_export_only).
+    pub(super) is_export_only: bool,
     /// A cluster version that all nodes of the region are known to have stored.
     pub(super) region_version: u16,
     /// Ticks since the start.
@@ -180,12 +184,13 @@ impl Context {
             log_end: 0,
             deleted: DeletedReplicas::default(),
             disk_space: DiskSpace::Enough,
-            room_bytes: u64::MAX,
+            room: RoomReading::UNLIMITED,
             archive_budget: u64::MAX,
             disk_meter: DiskMeter::default(),
             disk_delays: BTreeMap::new(),
             is_outpaced: false,
             is_stopping: false,
+            is_export_only: false,
             region_version: 0,
             ticks: 0,
             witnessing: Witnessing::default(),

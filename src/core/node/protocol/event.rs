@@ -74,8 +74,8 @@ pub enum Input {
     ArchiveBudget(u64),
     /// Free disk space has crossed a threshold.
     Disk(DiskSpace),
-    /// So many bytes are free beyond `disk_low_bytes`. It comes with each tick.
-    Room(u64),
+    /// The free space of the disk. It comes with each tick.
+    Room(RoomReading),
     /// The cluster has a new layout.
     Layout(Box<Layout>),
     /// How fast the store works. It comes with each tick.
@@ -88,6 +88,26 @@ pub enum Input {
     Tracked(BTreeSet<KeyspaceId>),
     /// The node is about to stop. It transfers its leaderships.
     Stopping,
+}
+
+/// The free space of the disk, and the levels above which copies must stay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RoomReading {
+    /// What this process can still write.
+    pub free_bytes: u64,
+    /// Below this, the space is no longer [`DiskSpace::Enough`].
+    pub low_bytes: u64,
+    /// Below this, it is [`DiskSpace::Scarce`].
+    pub scarce_bytes: u64,
+}
+
+impl RoomReading {
+    /// A disk on which everything fits.
+    pub const UNLIMITED: Self = Self {
+        free_bytes: u64::MAX,
+        low_bytes: 0,
+        scarce_bytes: 0,
+    };
 }
 
 /// How much disk space is free.

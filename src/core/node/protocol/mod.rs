@@ -11,7 +11,7 @@ mod parcel;
 
 pub use changed_keys::{Changed, Invalidation, MessageNumber, TrackingMessage};
 pub use client_status::ClientStatus;
-pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId};
+pub use event::{ClockReading, DiskSpace, Input, Output, Report, RequestId, RoomReading};
 pub use fence::{Attempt, Fence, Fenced, ProcessId};
 pub use message::{
     Answer, ConsensusMessages, Forward, Hello, Inquiry, InquiryBody, LogPosition, Message,

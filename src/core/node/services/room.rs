@@ -9,7 +9,7 @@ const LACK_LASTS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Room {
-    /// The free bytes beyond `disk_low_bytes` that the running copies will leave. Counted anew at each tick.
+    /// The free bytes that the running copies will leave. Counted anew at each tick.
     pub(crate) unclaimed_bytes: u64,
     /// When each replica of another node has last said that it lacks room.
     lacking: BTreeMap<(PartitionId, NodeId), Time>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyPause {
-    /// It goes on when so many bytes are free beyond `disk_low_bytes`.
+    /// It goes on when so many bytes are free on the disk.
     pub needed_bytes: u64,
     /// Whether what it had copied was deleted.
     pub is_deleted: bool,

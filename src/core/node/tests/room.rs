@@ -6,9 +6,20 @@ use crate::growth::{Copier, Step};
 use crate::state::Erasure;
 
 const MIB: u64 = 1 << 20;
+const LOW_BYTES: u64 = 1_024 * MIB;
+const SCARCE_BYTES: u64 = 640 * MIB;
 
 fn set_space(cluster: &mut Cluster, id: NodeId, space: DiskSpace) {
     cluster.input(id, Input::Disk(space));
+}
+
+fn set_free(cluster: &mut Cluster, id: NodeId, free_bytes: u64) {
+    let room = RoomReading {
+        free_bytes,
+        low_bytes: LOW_BYTES,
+        scarce_bytes: SCARCE_BYTES,
+    };
+    cluster.input(id, Input::Room(room));
 }
 
 fn shown(cluster: &Cluster, id: NodeId) -> CatchUpView {
@@ -93,13 +104,83 @@ fn a_snapshot_pauses_on_a_low_disk_and_goes_on_where_it_was() {
     assert_eq!(is_deleted(&cluster, D), Some(false));
     cluster.must_put(A, "k", "meanwhile");
 
+    // It holds up no other copy, at either end.
+    assert_eq!(cluster.machine(A).node.services.moves(), 0);
+    assert_eq!(cluster.machine(D).node.services.near_copies, 0);
+
     set_space(&mut cluster, D, DiskSpace::Enough);
-    cluster.advance(2 * SECOND);
+    cluster.advance(8 * SECOND);
     assert!(is_voter(&cluster, D) && cluster.is_equal());
 
     let is_restart = |it: &Report| matches!(it, Report::SnapshotRestarted(..));
     assert_eq!(cluster.count(is_restart), 0);
     assert_eq!(cluster.count(|it| matches!(it, Report::CopyPaused(..))), 2);
+}
+
+#[test]
+fn a_snapshot_that_must_begin_again_after_a_pause_does_not_count_as_stuck() {
+    let mut cluster = amid_a_snapshot();
+    set_space(&mut cluster, D, DiskSpace::Low);
+    cluster.release();
+    cluster.advance(2 * SECOND);
+    cluster.fill(A);
+
+    hold_chunks(&mut cluster);
+    set_space(&mut cluster, D, DiskSpace::Enough);
+    cluster.advance(8 * SECOND);
+    assert!(!shown(&cluster, D).is_stuck);
+
+    cluster.release();
+    cluster.advance(2 * SECOND);
+    assert!(is_voter(&cluster, D) && cluster.is_equal());
+}
+
+/// Without it, the group could not even commit the deletions that would free space.
+#[test]
+fn a_voter_gets_its_snapshot_while_all_disks_are_low() {
+    for case in ["behind", "restarted", "damaged", "deleted once"] {
+        let mut cluster = Cluster::new(&[A, B, C]);
+        let (mut disk, mut store) = cluster.stop(C);
+        cluster.overflow_logs(A);
+        if case == "damaged" {
+            cluster.start_on(C, disk, store);
+            cluster.advance(2 * SECOND);
+            (disk, store) = cluster.stop(C);
+            store.clear_values();
+        }
+
+        let set_low = |cluster: &mut Cluster, id| {
+            set_free(cluster, id, LOW_BYTES - 1);
+            set_space(cluster, id, DiskSpace::Low);
+        };
+        hold_chunks(&mut cluster);
+        cluster.stop(B);
+        cluster.start_on(C, disk, store);
+        set_low(&mut cluster, A);
+        set_low(&mut cluster, C);
+        cluster.advance(2 * SECOND);
+        deliver_five_chunks(&mut cluster);
+
+        if case == "restarted" {
+            cluster.restart(C);
+        } else if case == "deleted once" {
+            set_space(&mut cluster, C, DiskSpace::Scarce);
+            cluster.advance(SECOND);
+            assert_eq!(is_deleted(&cluster, C), Some(true));
+        }
+        set_low(&mut cluster, C);
+        cluster.release();
+        cluster.advance(10 * SECOND);
+
+        let delete = Write::new(Bytes::from("large-0"), WriteOp::Delete { context: None });
+        let request = cluster.request(A, Operation::Write(Box::new(delete)));
+        cluster.advance(2 * SECOND);
+        assert!(
+            matches!(cluster.outcome(request), Some(Outcome::Written(_))),
+            "{case}"
+        );
+        assert!(cluster.is_equal(), "{case}");
+    }
 }
 
 #[test]
@@ -111,15 +192,16 @@ fn a_deleted_snapshot_begins_again_only_when_all_of_it_fits() {
     assert_eq!(is_deleted(&cluster, D), Some(true));
 
     // The deletion has freed some space.
+    set_free(&mut cluster, D, LOW_BYTES);
     let needed = shown(&cluster, D).pause.unwrap().needed_bytes;
-    assert!(needed > 48 * MIB, "{needed}");
-    cluster.input(D, Input::Room(needed - 1));
+    assert!(needed > LOW_BYTES + 48 * MIB, "{needed}");
+    set_free(&mut cluster, D, needed - 1);
     set_space(&mut cluster, D, DiskSpace::Enough);
     cluster.advance(30 * SECOND);
     assert!(!has_data(&cluster, D));
     cluster.must_put(A, "k", "meanwhile");
 
-    cluster.input(D, Input::Room(needed));
+    set_free(&mut cluster, D, needed);
     cluster.advance(8 * SECOND);
     assert!(is_voter(&cluster, D) && cluster.is_equal());
 }
@@ -252,26 +334,43 @@ fn a_voter_without_a_state_keeps_its_log_when_its_snapshot_is_deleted() {
     assert!(cluster.is_equal());
 }
 
+/// A region with these nodes has been joining for 15 seconds.
+fn with_a_new_region(nodes: &[NodeId], low: &[NodeId]) -> Cluster {
+    let mut cluster = Cluster::new(&[A]);
+    cluster.must_put(A, "k", vec![0; 500_000]);
+
+    cluster.place(EU, nodes);
+    let keyspace = cluster.layout.keyspaces.get_mut(&PARTITION.keyspace);
+    keyspace.unwrap().joining.insert(EU);
+    cluster.announce();
+    cluster.start_all(nodes);
+    for id in low {
+        set_space(&mut cluster, *id, DiskSpace::Low);
+    }
+
+    cluster.advance(15 * SECOND);
+    cluster
+}
+
 #[test]
-fn a_new_region_is_not_filled_while_any_of_its_replicas_lacks_room() {
-    for (nodes, low) in [(&[D][..], D), (&[D, E, F], F)] {
-        let mut cluster = Cluster::new(&[A]);
-        cluster.must_put(A, "k", vec![0; 500_000]);
+fn a_new_region_is_not_filled_while_no_majority_has_room() {
+    for (nodes, low) in [(&[D][..], &[D][..]), (&[D, E, F], &[E, F])] {
+        let mut cluster = with_a_new_region(nodes, low);
+        assert!(cluster.machine(low[0]).log_bytes < 500_000);
+        assert_eq!(is_deleted(&cluster, low[0]), Some(false));
 
-        cluster.place(EU, nodes);
-        let keyspace = cluster.layout.keyspaces.get_mut(&PARTITION.keyspace);
-        keyspace.unwrap().joining.insert(EU);
-        cluster.announce();
-        cluster.start_all(nodes);
-        set_space(&mut cluster, low, DiskSpace::Low);
-
-        cluster.advance(15 * SECOND);
-        assert!(cluster.machine(low).log_bytes < 500_000);
-        assert_eq!(is_deleted(&cluster, low), Some(false));
-
-        set_space(&mut cluster, low, DiskSpace::Enough);
+        set_space(&mut cluster, low[0], DiskSpace::Enough);
         cluster.advance(10 * SECOND);
-        assert_eq!(cluster.value(low, "k").map(|it| it.len()), Some(500_000));
+        assert_eq!(cluster.value(D, "k").map(|it| it.len()), Some(500_000));
+        assert!(low.iter().all(|id| is_deleted(&cluster, *id).is_none()));
+    }
+}
+
+#[test]
+fn one_low_disk_of_three_does_not_keep_a_new_region_from_serving() {
+    for low in [D, F] {
+        let mut cluster = with_a_new_region(&[D, E, F], &[low]);
+        assert_eq!(cluster.value(E, "k").map(|it| it.len()), Some(500_000));
         assert_eq!(is_deleted(&cluster, low), None);
     }
 }

@@ -90,12 +90,7 @@ fn of_paused_copies(cluster: &Cluster<'_>, node: &NodeDescriptor, paused: &[Copy
         count => Some(format!("It has deleted {count} unfinished copies.")),
     });
 
-    let needed = paused.iter().map(|it| it.needed_bytes).max().unwrap_or(0);
-    let free = cluster
-        .topology
-        .limits
-        .disk_low_bytes
-        .saturating_add(needed);
+    let free = paused.iter().map(|it| it.needed_bytes).max().unwrap_or(0);
     let advice = format!(
         "It goes on by itself when about {} are free. Free some space, enlarge the disk, or lower `disk_low_bytes`.",
         DecimalBytes(free)

@@ -506,7 +506,7 @@ fn paused_copies_say_how_much_space_they_need() {
     };
     let change = |answers: &mut Answers| {
         for report in reports(answers, "eu-west-1") {
-            report.catching_up = vec![paused(0, 1 << 20, false), paused(1, 1 << 30, true)];
+            report.catching_up = vec![paused(0, 1 << 20, false), paused(1, 2 << 30, true)];
         }
     };
 

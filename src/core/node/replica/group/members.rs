@@ -116,7 +116,7 @@ impl Replica {
         }
 
         // Such a move must not hold up those to other nodes.
-        let is_paused = !behind.is_empty() && joining.is_empty() && learners.is_empty();
+        let is_paused = !behind.is_empty() && behind.is_disjoint(&joining) && joining == learners;
         if is_paused || !step.services.begin_move(self.partition, layout) {
             return;
         }

@@ -3,19 +3,22 @@
 //! The receiver fetches a snapshot, so it pauses by asking for no further chunk. A part of a snapshot is of no use to the group, and can
 //! always be deleted. The term, the vote and any log of the replica stay.
 //!
+//! A voter's snapshot goes on until the space is scarce. It takes the place of the state that the voter has just deleted, and the group may
+//! need this voter to commit the very deletions that would free space.
+//!
 //! Log entries are pushed by the leader, which may also make the replica a voter at any moment. So a learner neither refuses them nor
 //! deletes them on its own. It asks whether it is still a member, as a leaving replica does, and for as long as it asks, the leader leaves
 //! it out of the group. It deletes its data only after the leader has confirmed that. A voter is never left out, and so never deleted.
 //!
 //! The members of a region that is being filled, and those of a growth's copy, are voters from the beginning. They ask the same question,
-//! and their leader then takes no further data.
+//! so that their leader knows who lacks room.
 
 mod rules;
 
-use crate::node::cluster::{METADATA, replica_id};
+use crate::node::cluster::{METADATA, node_of, replica_id};
 use crate::node::context::Context;
-use crate::node::protocol::{Message, Report};
-use crate::node::services::StepContext;
+use crate::node::protocol::{DiskSpace, Message, Report};
+use crate::node::services::{Room, StepContext};
 use crate::node::status::CopyPause;
 use crate::{Duration, NodeId, Time};
 
@@ -30,6 +33,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const LEFT_OUT_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct CopyRoom {
     state: CopyState,
     deletions: u32,
@@ -38,6 +42,12 @@ pub(super) struct CopyRoom {
     /// Whether all data of the replica has been copied in this process. Other data has not taken the space that is missing, and may be
     /// what a group without a quorum is recovered from.
     is_fresh: bool,
+    /// Whether the log that it has deleted for a snapshot showed it as a voter.
+    was_voter: bool,
+    /// Whether the snapshot that it fetches has been paused.
+    was_paused: bool,
+    /// The value of [`Replica::is_filling_paused`] at the last tick.
+    is_filling_paused: bool,
     /// When it last said that it lacks room, and who led then.
     asked: Option<(Time, Option<NodeId>)>,
     leader_heard_at: Time,
@@ -52,6 +62,11 @@ impl CopyRoom {
         self.is_fresh = true;
     }
 
+    /// Whether a pause explains why the snapshot must begin again. Nobody keeps the entries for a learner that is left out.
+    pub(super) fn excuses_restart(&mut self) -> bool {
+        std::mem::take(&mut self.was_paused)
+    }
+
     pub(super) fn on_leader_heard(&mut self, now: Time) {
         self.leader_heard_at = now;
         self.left_out_at = None;
@@ -60,6 +75,7 @@ impl CopyRoom {
     pub(super) fn on_removed(&mut self, now: Time) {
         if self.is_paused() {
             self.left_out_at = Some(now);
+            self.was_voter = false;
         }
     }
 
@@ -93,8 +109,15 @@ impl Replica {
             self.end_copy();
         }
 
+        self.room.is_filling_paused = self.is_filling_paused(step.context, &step.services.room);
+
         self.announce_lack(step);
         self.report_pause(step);
+    }
+
+    /// Lets the snapshot that replaces this log go on until the space is scarce.
+    pub(crate) fn on_voter_log_deleted(&mut self) {
+        self.room.was_voter = true;
     }
 
     /// What this replica's running copy has yet to write.
@@ -106,9 +129,36 @@ impl Replica {
         }
     }
 
-    /// Whether its region has yet to get the data of the others.
-    pub(crate) fn is_filling(&self) -> bool {
-        self.readiness.is_new() && self.partition.keyspace != METADATA
+    /// Whether the data of other regions must wait, because no majority of the voters has room for it. The partition serves nobody
+    /// until it is filled, so a minority does not stop that.
+    pub(crate) fn is_filling_paused(&self, context: &Context, room: &Room) -> bool {
+        let Some(raft) = self.raft.as_ref().filter(|_| self.is_filling()) else {
+            return false;
+        };
+        let lacks_room = |node| {
+            if node == context.config.layout.me {
+                context.lacks_room_for(self.partition)
+            } else {
+                room.is_lacking(self.partition, node)
+            }
+        };
+
+        let voters = &raft.membership().voters;
+        let lacking = voters.iter().filter(|id| lacks_room(node_of(**id))).count();
+        lacking > 0 && lacking * 2 >= voters.len()
+    }
+
+    /// Whether the disk is below the level at which this replica's copy pauses.
+    pub(super) fn is_short_of_room(&self, context: &Context) -> bool {
+        let may_go_lower = self.fetches_as_voter(context) && context.disk_space < DiskSpace::Scarce;
+        context.lacks_room_for(self.partition) && !may_go_lower
+    }
+
+    /// Whether its log shows it as a voter.
+    pub(super) fn is_voter_by_log(&self, context: &Context) -> bool {
+        let me = replica_id(context.config.layout.me, context.config.disk);
+        let raft = self.raft.as_ref();
+        raft.is_some_and(|it| it.membership().is_voter(me))
     }
 
     /// `None` unless this replica's copy really stands still. An empty replica that lacks room may turn out to be a founder of its group.
@@ -118,13 +168,37 @@ impl Replica {
 
         if self.room.is_paused() && has_stopped {
             return Some(CopyPause {
-                needed_bytes: self.rest_bytes().saturating_add(MARGIN_BYTES),
+                needed_bytes: self.needed_bytes(context),
                 is_deleted,
             });
         }
 
-        let is_held = self.is_filling() && context.lacks_room_for(self.partition);
-        is_held.then(CopyPause::default)
+        let is_held = self.room.is_filling_paused && context.lacks_room_for(self.partition);
+        is_held.then_some(CopyPause {
+            needed_bytes: context.room.low_bytes,
+            is_deleted: false,
+        })
+    }
+
+    /// Whether its region has yet to get the data of the others.
+    fn is_filling(&self) -> bool {
+        self.readiness.is_new() && self.partition.keyspace != METADATA
+    }
+
+    fn fetches_as_voter(&self, context: &Context) -> bool {
+        self.snapshot_fetch.is_some() && (self.room.was_voter || self.is_voter_by_log(context))
+    }
+
+    /// The free bytes with which a paused copy goes on.
+    fn needed_bytes(&self, context: &Context) -> u64 {
+        let level = if self.fetches_as_voter(context) {
+            context.room.scarce_bytes
+        } else {
+            context.room.low_bytes
+        };
+        level
+            .saturating_add(self.rest_bytes())
+            .saturating_add(MARGIN_BYTES)
     }
 
     fn is_fetching(&self) -> bool {
@@ -143,14 +217,10 @@ impl Replica {
 
     /// Whether the layout wants this replica, and its log does not show it as a voter yet.
     fn is_joining_group(&self, context: &Context) -> bool {
-        let config = &context.config;
-        let me = replica_id(config.layout.me, config.disk);
-
-        let is_outside = match &self.raft {
-            Some(raft) => !raft.membership().is_voter(me),
-            None => self.is_uninitialized,
-        };
-        is_outside && config.layout.is_own(self.partition)
+        let has_diverged = self.raft.is_none() && !self.is_uninitialized;
+        !has_diverged
+            && !self.is_voter_by_log(context)
+            && context.config.layout.is_own(self.partition)
     }
 
     fn rest_bytes(&self) -> u64 {
@@ -182,8 +252,9 @@ impl Replica {
 
         let facts = CopyFacts {
             space: step.context.disk_space,
+            is_short: self.is_short_of_room(step.context),
             unclaimed_bytes: step.services.room.unclaimed_bytes,
-            rest_bytes: self.rest_bytes(),
+            needed_bytes: self.needed_bytes(step.context),
             content: self.content(now),
         };
         let next = self.room.state.next(now, self.room.deletions, facts);
@@ -192,7 +263,10 @@ impl Replica {
         }
 
         match next {
-            CopyState::Running => step.services.room.unclaimed_bytes -= facts.rest_bytes,
+            CopyState::Running => {
+                step.services.room.unclaimed_bytes -= self.rest_bytes();
+                self.room.was_paused = self.has_chunks();
+            }
             CopyState::Paused(_) => {}
             CopyState::Deleted(_) => self.delete_copy(step),
         }
@@ -235,11 +309,9 @@ impl Replica {
     fn announce_lack(&mut self, step: &mut StepContext<'_>) {
         let (now, layout) = (step.clocks.time, step.layout());
 
-        // Amid a snapshot it stays a member, so that the others keep the entries that follow the snapshot.
-        let is_waiting = self.room.is_paused() && !self.has_chunks();
         let is_filled_as_voter = step.context.lacks_room_for(self.partition)
             && (self.is_filling() || layout.is_copy(self.partition));
-        if !(is_waiting || is_filled_as_voter) || !layout.is_own(self.partition) {
+        if !(self.room.is_paused() || is_filled_as_voter) || !layout.is_own(self.partition) {
             return;
         }
 

@@ -4,7 +4,7 @@ use crate::node::protocol::DiskSpace;
 use crate::node::replica::snapshot::BREAK_MAX;
 use crate::{Duration, Time};
 
-/// A copy goes on only if it will leave this much beyond `disk_low_bytes`. Otherwise each small compaction would start and stop it.
+/// A copy goes on only if it will leave this much beyond the level at which it pauses. Otherwise each small compaction would start and stop it.
 pub(super) const MARGIN_BYTES: u64 = 32 << 20;
 /// The least time between the first deletion of a copy and its next attempt. It doubles with each further deletion, because the size of a
 /// copy is only an estimate, and other programs may take and free space again and again.
@@ -25,10 +25,12 @@ pub(super) enum Content {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CopyFacts {
     pub(super) space: DiskSpace,
+    /// Whether the space is below the level at which this copy pauses.
+    pub(super) is_short: bool,
     /// See [`Room::unclaimed_bytes`](crate::node::services::Room::unclaimed_bytes).
     pub(super) unclaimed_bytes: u64,
-    /// What the copy has yet to write, as far as that is known.
-    pub(super) rest_bytes: u64,
+    /// The free bytes that it needs to go on.
+    pub(super) needed_bytes: u64,
     pub(super) content: Content,
 }
 
@@ -45,9 +47,7 @@ pub(super) enum CopyState {
 impl CopyState {
     /// The state of a copy from now on. It has been deleted so often before.
     pub(super) fn next(self, now: Time, deletions: u32, facts: CopyFacts) -> Self {
-        let is_short = facts.space > DiskSpace::Enough;
-        let fits =
-            !is_short && facts.rest_bytes.saturating_add(MARGIN_BYTES) <= facts.unclaimed_bytes;
+        let fits = !facts.is_short && facts.needed_bytes <= facts.unclaimed_bytes;
         let must_go = facts.content != Content::Kept && facts.space >= DiskSpace::Scarce;
 
         // After so long a break, the sender has dropped its snapshot. The part here would only keep the disk low.
@@ -56,7 +56,7 @@ impl CopyState {
 
         match self {
             _ if must_go => Self::Deleted(now),
-            Self::Running if is_short => Self::Paused(now),
+            Self::Running if facts.is_short => Self::Paused(now),
             Self::Paused(since) if is_outdated(since) => Self::Deleted(now),
             Self::Paused(_) if fits => Self::Running,
             Self::Deleted(at) if fits && now.since(at) >= retry_after(deletions) => Self::Running,
@@ -78,13 +78,14 @@ mod tests {
     use DiskSpace::{Borrowed, Enough, Full, Low, Scarce};
 
     const START: Time = Time(0);
-    const REST_BYTES: u64 = 1 << 30;
+    const NEEDED_BYTES: u64 = 1 << 30;
 
     fn facts(space: DiskSpace, content: Content) -> CopyFacts {
         CopyFacts {
             space,
-            unclaimed_bytes: REST_BYTES + MARGIN_BYTES,
-            rest_bytes: REST_BYTES,
+            is_short: space > Enough,
+            unclaimed_bytes: NEEDED_BYTES,
+            needed_bytes: NEEDED_BYTES,
             content,
         }
     }
@@ -110,7 +111,7 @@ mod tests {
         let now = START.after(RETRY_MIN);
         let fitting = facts(Enough, Kept);
         let larger = CopyFacts {
-            rest_bytes: REST_BYTES + 1,
+            needed_bytes: NEEDED_BYTES + 1,
             ..fitting
         };
 

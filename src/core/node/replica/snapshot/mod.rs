@@ -30,13 +30,14 @@ impl Replica {
     /// The node from which this replica awaits a chunk.
     pub(crate) fn awaited_sender(&self) -> Option<NodeId> {
         let fetch = self.snapshot_fetch.as_ref()?;
-        fetch.is_waiting().then(|| fetch.sender())
+        (fetch.is_waiting() && self.room.may_fetch()).then(|| fetch.sender())
     }
 
-    /// Whether it counts towards [`NEAR_COPIES_MAX`]. A copy whose sender is away must not hold up the others.
+    /// Whether it counts towards [`NEAR_COPIES_MAX`]. A copy that is paused, or whose sender is away, must not hold up the others.
     pub(crate) fn copies_nearby(&self, now: Time, context: &Context) -> bool {
         self.snapshot_fetch.as_ref().is_some_and(|fetch| {
             fetch.has_begun()
+                && self.room.may_fetch()
                 && context.config.layout.is_near(fetch.sender())
                 && context.is_alive(fetch.sender(), now)
         })
@@ -54,6 +55,10 @@ impl Replica {
 
     /// Deletes this replica's state, and fetches that of another.
     pub(super) fn fetch_snapshot(&mut self, from: NodeId, step: &mut StepContext<'_>) {
+        if self.is_voter_by_log(step.context) {
+            self.on_voter_log_deleted();
+        }
+
         let Some(raft) = &mut self.raft else { return };
         let deletion = raft.forget_log();
         self.clear(Some(deletion), step);
@@ -77,7 +82,9 @@ impl Replica {
     }
 
     fn report_restart(&mut self, cause: RestartCause, step: &mut StepContext<'_>) {
-        self.catch_up.on_copy_restarted(cause);
+        if !self.room.excuses_restart() {
+            self.catch_up.on_copy_restarted(cause);
+        }
         step.report(Report::SnapshotRestarted(self.partition, cause));
     }
 
@@ -99,6 +106,7 @@ impl Replica {
         } else {
             self.leader()
         };
+        let is_short = self.is_short_of_room(step.context);
         let Some(fetch) = &mut self.snapshot_fetch else {
             return;
         };
@@ -122,7 +130,7 @@ impl Replica {
             return self.restart_snapshot(RestartCause::SenderSilent, step);
         }
 
-        let is_paused = !self.room.may_fetch() || step.context.lacks_room_for(self.partition);
+        let is_paused = is_short || !self.room.may_fetch();
         if is_paused || !(fetch.is_ready() || is_late) {
             return;
         }
