@@ -110,8 +110,8 @@ pub(super) async fn watch(shared: Arc<NodeState>, data: PathBuf, stop: Cancellat
         };
         shared.disk_free.store(free, Ordering::Relaxed);
 
-        let full_bytes = shared.topology.load().limits.disk_full_bytes;
-        let wanted = reserve_bytes(reserved, shared.store.stats().bytes, free, full_bytes);
+        let topology = shared.topology.load_full();
+        let wanted = reserve_bytes(reserved, shared.store.stats().bytes, free, &topology.limits);
         if wanted == reserved {
             continue;
         }

@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate};
+use sterna_core::Limits;
 
 use super::disk_calls::{DiskCall, watched};
 use super::file::{ignore_missing, open_or_create, sync_directory};
@@ -26,15 +27,18 @@ pub(super) fn release(data: &Path) -> io::Result<()> {
     ignore_missing(removed)
 }
 
-/// The size that the reserve should have, if it has `held` bytes. It never shrinks, and grows only if that leaves `full_bytes` free.
-pub fn reserve_bytes(held: u64, store_bytes: u64, free: u64, full_bytes: u64) -> u64 {
+/// The size that the reserve should have, if it has `held` bytes. It never shrinks, and never takes the disk below one of its limits.
+pub fn reserve_bytes(held: u64, store_bytes: u64, free: u64, limits: &Limits) -> u64 {
     // A start writes at most all data again, first to the journal and then to tables.
     let needed = store_bytes.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX);
     let wanted = needed.next_power_of_two().max(held);
 
-    // However low the limit is, a node must not take back the space on which it has just started.
     let left = free.saturating_sub(wanted - held);
-    if left >= full_bytes.max(wanted) {
+    let levels = [limits.disk_low_bytes, limits.disk_scarce_bytes()];
+    let crosses_level = levels.iter().any(|level| left < *level && *level <= free);
+
+    // However low the limits are, a node must not take back the space on which it has just started.
+    if left >= limits.disk_full_bytes.max(wanted) && !crosses_level {
         wanted
     } else {
         held
@@ -70,8 +74,17 @@ mod tests {
             (0, 100, 383, 256, 0),
             (8, 100, 0, 256, 8),
             (0, 100, 255, 1, 0),
+            (0, 100, 1_152, 256, 128),
+            (0, 100, 1_151, 256, 0),
+            (0, 100, 1_024, 256, 0),
+            (0, 100, 1_023, 256, 128),
+            (0, 100, 767, 256, 0),
         ] {
-            let bytes = reserve_bytes(held << 20, store << 20, free << 20, full << 20);
+            let limits = Limits {
+                disk_full_bytes: full << 20,
+                ..Limits::default()
+            };
+            let bytes = reserve_bytes(held << 20, store << 20, free << 20, &limits);
             assert_eq!(bytes >> 20, expected, "{held} {store} {free} {full}");
         }
     }

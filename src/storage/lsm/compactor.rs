@@ -57,6 +57,8 @@ pub(crate) struct Compactor {
     /// Below so many free bytes, the node takes no writes.
     full_bytes: AtomicU64,
     awaits_space: AtomicBool,
+    #[cfg(test)]
+    pretended_free_bytes: Mutex<Option<u64>>,
     pub(crate) wakeups: Queue<()>,
 }
 
@@ -81,6 +83,8 @@ impl Compactor {
             backlog: Mutex::default(),
             full_bytes: AtomicU64::new(0),
             awaits_space: AtomicBool::new(false),
+            #[cfg(test)]
+            pretended_free_bytes: Mutex::default(),
             wakeups: Queue::for_wakeups(),
         }
     }
@@ -107,6 +111,12 @@ impl Compactor {
     /// Whether the top level is well beyond its target, so that only clients should add to it.
     pub(crate) fn is_top_crowded(&self) -> bool {
         self.tree.shape().level(0).len() >= CROWDED_TABLES
+    }
+
+    /// Whether the top level is crowded, and a compaction has the disk space to change that.
+    pub(crate) fn will_relieve_top(&self) -> bool {
+        let has_space = || !self.awaits_space.load(Relaxed) || self.fits_top(&self.tree.shape());
+        self.is_top_crowded() && has_space()
     }
 
     /// The usual size of new tables.
@@ -164,7 +174,9 @@ impl Compactor {
         let awaits_space = must_wait(self.free_bytes(), backlog, self.full_bytes.load(Relaxed));
         self.awaits_space.store(awaits_space, Relaxed);
         if awaits_space {
-            return Ok(false);
+            let table_bytes = targets.table_bytes;
+            let is_needed = self.is_top_crowded() && self.fits_top(&shape);
+            return Ok(is_needed && self.compact(Compaction::Top { table_bytes })?);
         }
 
         // The top level waits for levels that are more overdue. If it went first, they would grow, and with them each of its compactions.
@@ -181,7 +193,17 @@ impl Compactor {
         Ok(false)
     }
 
+    /// Whether a compaction of the top level surely leaves a quarter of the free space.
+    fn fits_top(&self, shape: &Shape) -> bool {
+        shape.bytes(0..=0) + shape.first_level_bytes() <= self.free_bytes() / 4 * 3
+    }
+
     fn free_bytes(&self) -> u64 {
+        #[cfg(test)]
+        if let Some(bytes) = *lock(&self.pretended_free_bytes) {
+            return bytes;
+        }
+
         free_bytes(self.tree.keyspace.path()).unwrap_or(u64::MAX)
     }
 
@@ -288,6 +310,31 @@ fn must_wait(free: u64, backlog_bytes: u64, full_bytes: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lsm::Replacement;
+    use crate::size_tests::Model;
+
+    #[test]
+    fn on_a_full_disk_a_crowded_top_level_is_compacted_if_that_fits_and_is_not_awaited_otherwise() {
+        let model = Model::new();
+        let tables = model.engine.tables();
+        let records = tables.compactor(ColumnFamily::Records);
+        records.set_full_bytes(FULL_BYTES_MAX);
+
+        for number in 0..u8::try_from(CROWDED_TABLES).unwrap() {
+            let rows = [[5, number], [6, number]].map(|name| (name.into(), b"value".into()));
+            Replacement(records).add_rows(rows.into_iter()).unwrap();
+        }
+        let top_bytes = records.tree.shape().bytes(0..=0);
+
+        *lock(&records.pretended_free_bytes) = Some(top_bytes);
+        records.compact_due(usize::MAX).unwrap();
+        assert!(records.is_top_crowded() && !records.will_relieve_top());
+
+        *lock(&records.pretended_free_bytes) = Some(top_bytes / 2 * 3);
+        assert!(records.will_relieve_top());
+        records.compact_due(usize::MAX).unwrap();
+        assert!(!records.is_top_crowded());
+    }
 
     #[test]
     fn compactions_wait_only_on_a_full_disk_on_which_they_may_not_fit() {

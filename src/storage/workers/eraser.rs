@@ -80,10 +80,15 @@ impl EraserThread {
         self.store.shared.counters.table_drops.fetch_add(1, SeqCst);
 
         let is_running = || self.store.shared.threads.check_stopped().is_continue();
-        for (space, span) in joined(spans) {
-            let compactor = self.store.tables.compactor(space);
-            Replacement(compactor).drop_tables(&span)?;
+        let spans = joined(spans);
 
+        // This frees most of the space, which the compactions and the tombstones below may need.
+        for (space, span) in &spans {
+            Replacement(self.store.tables.compactor(*space)).drop_tables(span)?;
+        }
+
+        for (space, span) in spans {
+            let compactor = self.store.tables.compactor(space);
             if self.store.await_top_level(compactor).is_continue() {
                 Replacement(compactor).delete_rows(&span, &is_running)?;
             }

@@ -84,8 +84,10 @@ impl Maintenance {
     }
 
     /// Waits until the top level of a column family has room for another table. Clients' writes go on filling it meanwhile.
+    ///
+    /// It does not wait for a compaction that lacks disk space, because the caller may be about to free some.
     pub(super) fn await_top_level(&self, compactor: &Compactor) -> ControlFlow<()> {
-        while compactor.is_top_crowded() {
+        while compactor.will_relieve_top() {
             self.shared.threads.pause(POLL_PAUSE)?;
         }
         self.shared.threads.check_stopped()
