@@ -29,37 +29,52 @@ pub(super) struct Watermark {
 #[derive(Debug, Default)]
 pub(super) struct Watermarks(BTreeMap<String, Watermark>);
 
+/// Which erasures a watermark stands for. It certainly does not stand for those that are in neither set.
+#[derive(Default)]
+pub(super) struct Coverage<'a> {
+    pub(super) certain: BTreeSet<&'a ErasureFile>,
+    /// It stands for some of these, but nothing says for which.
+    pub(super) doubtful: BTreeSet<&'a ErasureFile>,
+}
+
 impl Watermark {
-    /// The erasures that were certainly known at that moment. `all` has those of the keyspace that are known now, each with a lower bound
+    /// Finds the erasures that were known at that moment. `all` has those of the keyspace that are known now, each with a lower bound
     /// of the number of erasures that were saved before it.
     ///
     /// An erasure with an earlier time than a known one may still have come later, by any amount. So the times and the bounds only
-    /// suggest a set, which counts if it has this watermark. If none has, a restore must rather leave out too much than too little.
-    pub(super) fn covered<'a>(
-        self,
-        all: &BTreeMap<&'a ErasureFile, usize>,
-    ) -> BTreeSet<&'a ErasureFile> {
+    /// suggest sets, and one counts if it has this watermark.
+    pub(super) fn coverage<'a>(self, all: &BTreeMap<&'a ErasureFile, usize>) -> Coverage<'a> {
         let mut candidates = all.clone();
         candidates.retain(|file, _| file.at_ms <= self.newest_ms);
-
-        // The bounds are not tried first, because they are too high for a file that was lost and saved again.
         let by_time = BTreeSet::from_iter(candidates.keys().copied());
-        if self.identifies(&by_time) {
-            return by_time;
-        }
 
         candidates.retain(|_, saved_before| *saved_before < self.count);
         let by_arrival = BTreeSet::from_iter(candidates.into_keys());
-        if self.identifies(&by_arrival) {
-            return by_arrival;
+
+        // If a single late erasure has no marker, the digests differ by its fingerprint.
+        let digest = by_arrival.iter().fold(0, |sum, it| sum ^ it.fingerprint());
+        let mut by_digest = by_arrival.clone();
+        by_digest.retain(|file| self.digest != Some(digest ^ file.fingerprint()));
+
+        let mut newest = by_time.clone();
+        newest.retain(|file| file.at_ms == self.newest_ms);
+        if newest.len() > 1 {
+            newest.clear();
         }
 
-        let mut newest = by_time;
-        newest.retain(|file| file.at_ms == self.newest_ms);
-        if newest.len() == 1 {
-            newest
-        } else {
-            BTreeSet::new()
+        // The bounds are not tried first, because they are too high for a file that was lost and saved again.
+        let suggestions = [&by_time, &by_arrival, &by_digest, &newest];
+        let known = suggestions.into_iter().find(|it| self.identifies(it));
+
+        match known {
+            Some(known) => Coverage {
+                certain: known.clone(),
+                doubtful: BTreeSet::new(),
+            },
+            None => Coverage {
+                doubtful: &by_time - &newest,
+                certain: newest,
+            },
         }
     }
 
@@ -132,7 +147,7 @@ mod tests {
         let files = Vec::from_iter(all.iter().map(|&(at_ms, bound)| (file(at_ms), bound)));
         let all = BTreeMap::from_iter(files.iter().map(|(file, bound)| (file, *bound)));
 
-        Vec::from_iter(watermark.covered(&all).into_iter().map(|it| it.at_ms))
+        Vec::from_iter(watermark.coverage(&all).certain.iter().map(|it| it.at_ms))
     }
 
     #[test]
@@ -150,11 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn a_late_erasure_without_a_bound_leaves_only_the_newest_certain() {
+    fn the_digest_finds_one_late_erasure_without_a_bound_and_else_only_the_newest_is_certain() {
         let all = [(1, 0), (2, 0), (900_000, 0)];
-
-        assert_eq!(covered(watermark(&[1, 900_000]), &all), [900_000]);
+        assert_eq!(covered(watermark(&[1, 900_000]), &all), [1, 900_000]);
         assert_eq!(covered(of_earlier_release(&[1, 900_000]), &all), [900_000]);
+
+        let all = [(1, 0), (2, 0), (3, 0), (900_000, 0)];
+        assert_eq!(covered(watermark(&[1, 900_000]), &all), [900_000]);
     }
 
     #[test]

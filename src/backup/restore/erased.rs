@@ -35,6 +35,8 @@ pub(super) struct AllErasures {
 pub(super) struct Erased {
     /// What was erased where the records come from, and the saved state may still have.
     at_source: ErasedNames,
+    /// What was erased there, perhaps before the saved state was read. A restore must rather leave out too much than too little.
+    in_doubt: Option<ErasedNames>,
     /// What was erased in another keyspace or table to which they go. No state of the source has undergone that.
     at_target: ErasedNames,
 }
@@ -150,23 +152,26 @@ impl AllErasures {
         self.files.iter().filter(move |file| file.keyspace == name)
     }
 
-    /// The erasures of a keyspace that its state in a backup is not certain to have undergone.
-    fn not_undergone(&self, source: &Manifest, name: &str) -> Vec<&ErasureFile> {
+    /// The erasures of a keyspace that its state in a backup has not undergone, and those that it may have undergone.
+    fn not_undergone(&self, source: &Manifest, name: &str) -> [Vec<&ErasureFile>; 2] {
         let saved_before = |file: &ErasureFile| self.saved_before.get(file).copied().unwrap_or(0);
         let files = self.files.iter().filter(|file| file.keyspace == name);
         let all = BTreeMap::from_iter(files.map(|file| (file, saved_before(file))));
 
         // A release that knew no erasures has recorded no watermark. Its times are by its own clock, so they prove nothing.
         let watermark = source.keyspaces.get(name).and_then(|it| it.erasures);
-        let mut undergone = watermark.map(|it| it.covered(&all)).unwrap_or_default();
+        let mut coverage = watermark.map(|it| it.coverage(&all)).unwrap_or_default();
 
         // Another cluster has never deleted what this one has erased.
         if self.cluster.is_other_cluster(&source.description) {
-            undergone.retain(|file| !self.of_cluster.contains_key(*file));
+            let is_foreign = |file: &&ErasureFile| !self.of_cluster.contains_key(*file);
+            coverage.certain.retain(is_foreign);
+            coverage.doubtful.retain(is_foreign);
         }
 
-        let files = all.into_keys();
-        files.filter(|file| !undergone.contains(file)).collect()
+        let files = all.into_keys().filter(|it| !coverage.certain.contains(it));
+        let (doubtful, later) = files.partition(|it| coverage.doubtful.contains(it));
+        [later, doubtful]
     }
 
     fn names(&self, store: &dyn Store, mut files: Vec<&ErasureFile>) -> Result<ErasedNames> {
@@ -201,8 +206,11 @@ impl RestoreArgs {
             let is_moved = target != name || is_renamed;
             let of_target = all.of_keyspace(target).filter(|_| is_moved);
 
+            let [later, doubtful] = all.not_undergone(source, name);
+            let doubtful = Some(doubtful).filter(|it| !it.is_empty());
             let erased = Erased {
-                at_source: all.names(store, all.not_undergone(source, name))?,
+                at_source: all.names(store, later)?,
+                in_doubt: doubtful.map(|it| all.names(store, it)).transpose()?,
                 at_target: all.names(store, of_target.collect())?,
             };
             by_keyspace.insert(name, erased);
@@ -213,7 +221,33 @@ impl RestoreArgs {
 
 impl Job<'_> {
     pub(super) fn is_erased(&self, record: &ChangeRecord) -> bool {
-        self.is_named_by(&self.erased, record)
+        let in_doubt = self.erased.in_doubt.as_ref();
+        self.is_named_by(&self.erased, record) || in_doubt.is_some_and(|it| it.contains(record))
+    }
+
+    /// Says so if the restore has left out a record that may have been written after its erasure. Returns whether it has not.
+    pub(super) fn check_none_is_in_doubt(
+        &self,
+        reader: Reader<'_>,
+        out: &mut dyn Write,
+    ) -> Result<bool> {
+        let Some(in_doubt) = &self.erased.in_doubt else {
+            return Ok(true);
+        };
+
+        let is_in_doubt =
+            |it: &ChangeRecord| in_doubt.contains(it) && !self.is_named_by(&self.erased, it);
+        if !self.has_any(reader, is_in_doubt)? {
+            return Ok(true);
+        }
+
+        writeln!(
+            out,
+            "  `{}` may lack data that was written after an erasure of its name: the folder `{FOLDER}` does not show which erasures came \
+             before this backup, so all their names were left out. Bring back any files that it has lost, or restore a later backup",
+            self.target.keyspace.name
+        )?;
+        Ok(false)
     }
 
     fn is_named_by(&self, erased: &Erased, record: &ChangeRecord) -> bool {
@@ -229,12 +263,18 @@ impl Job<'_> {
 
     /// Whether the restore may have written a record with one of these names.
     fn has_written_any(&self, reader: Reader<'_>, erased: &Erased) -> Result<bool> {
+        self.has_any(reader, |it| {
+            !self.is_erased(it) && self.is_named_by(erased, it)
+        })
+    }
+
+    /// Whether one of the selected records passes a test. It reads the backups again.
+    fn has_any(&self, reader: Reader<'_>, test: impl Fn(&ChangeRecord) -> bool) -> Result<bool> {
         let bar = ProgressBar::hidden();
         for (folder, entry) in &self.chain {
             for record in records(reader, folder, entry, &bar) {
                 let record = record.map_err(reader.store.error("read", ""))?;
-                let written = record.filter(|it| self.keys.contains(it) && !self.is_erased(it));
-                if written.is_some_and(|it| self.is_named_by(erased, &it)) {
+                if record.is_some_and(|it| self.keys.contains(&it) && test(&it)) {
                     return Ok(true);
                 }
             }

@@ -402,7 +402,10 @@ impl RestoreArgs {
             writeln!(out, "  not restored: {reason}")?;
         }
         let is_everywhere = self.await_regions(&jobs, out).await?;
-        let keeps_erasures = erasures.check_none_is_undone(reader, &jobs, out).await?;
+        let mut keeps_erasures = erasures.check_none_is_undone(reader, &jobs, out).await?;
+        for job in &jobs {
+            keeps_erasures &= job.check_none_is_in_doubt(reader, out)?;
+        }
         let (count, seconds) = (errors.len(), start.elapsed().as_secs_f64());
         writeln!(
             out,

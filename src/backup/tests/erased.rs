@@ -253,6 +253,42 @@ async fn an_erasure_with_a_clock_ahead_neither_undoes_a_later_one_nor_costs_late
 }
 
 #[tokio::test]
+async fn a_restore_says_so_if_it_leaves_out_what_may_be_from_after_its_erasure() {
+    let setup = Setup::new().await;
+    erase(&setup, "default", "cy", 1_000);
+    erase(&setup, "default", "bob", 900_000);
+    for key in ["ann", "bob", "cy"] {
+        put(&setup, key, "after these erasures");
+    }
+    let output = setup.run("backup @backups").await;
+    let first = output.split(':').next().unwrap();
+    erase(&setup, "default", "ann", 2_000);
+    setup.run("backup @backups").await;
+
+    // Release 0.6.0 writes neither digests nor markers.
+    edit_manifest(&folders(&setup)[0], |manifest| {
+        let watermark = manifest["keyspaces"]["default"]["erasures"].as_object_mut();
+        watermark.unwrap().remove("digest").unwrap();
+    });
+    let mut saved = files(&setup.dir.path().join("backups/erasures")).into_iter();
+    fs::remove_file(
+        saved
+            .find(|it| it.extension().unwrap() == "after-2")
+            .unwrap(),
+    )
+    .unwrap();
+
+    let restore = format!("restore @backups --at {first}");
+    let whole = format!("{restore} --replace");
+    assert_contains(&setup.run(&whole).await, "`default` may lack data");
+    assert_eq!(keys(&setup, "default"), ["bob"]);
+    assert_eq!(exit(&setup, &whole).await, Some(Exit::Negative));
+
+    let certain = format!("{restore} --key bob");
+    assert_eq!(exit(&setup, &certain).await, Some(Exit::Success));
+}
+
+#[tokio::test]
 async fn a_failure_to_list_erasures_is_not_taken_for_none() {
     let (setup, _) = backed_up().await;
     erase(&setup, "default", "ann", 1_000);
