@@ -52,11 +52,11 @@ pub(super) enum Pass {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Stage {
-    /// This region gets what the others have.
+    /// This region gets what the others have. Before the first time, it searches the other keyspaces.
     Gather,
     /// It searches for the records, for one [`Pass`].
     Records(Searches<Vec<u8>>),
-    /// Each region blanks the images in its own streams. Then this one searches the other keyspaces.
+    /// Each region blanks the images in its own streams.
     Images(Searches<ImageCursor>),
 }
 

@@ -11,6 +11,7 @@ mod cursor;
 mod ledger;
 mod search;
 mod target;
+mod transactions;
 
 use std::collections::BTreeSet;
 
@@ -159,6 +160,11 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
 
         match (&mut cursor.stage, cursor.pass) {
             (Stage::Gather, _) => {
+                // This may take long, so it comes first. No restore knows of the erasure until its end, which must follow the deletes soon.
+                if self.search_for_copies(&mut cursor.copies).await {
+                    return Ok(Next::Step(0));
+                }
+
                 // With the first exchange, the regions find their conflicts. With the second, they pass those on.
                 let regions = &self.request.keyspace.regions;
                 self.replicate_from(regions).await?;
@@ -173,6 +179,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
 
                 if pages.is_empty() {
                     self.replicate_from(&[self.api.own_region]).await?;
+                    self.partitions().await_transactions(&self.searches).await?;
                     cursor.on_pass_done();
                 }
                 for page in pages {
@@ -199,12 +206,8 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
                 }
             }
             (Stage::Images(searches), _) => {
-                if let Some(percent) = self.blank_pages(searches, &mut cursor.erased).await? {
-                    return Ok(Next::Step(percent));
-                }
-
-                let has_more = self.search_for_copies(&mut cursor.copies).await;
-                Ok(if has_more { Next::Step(99) } else { Next::End })
+                let percent = self.blank_pages(searches, &mut cursor.erased).await?;
+                Ok(percent.map_or(Next::End, Next::Step))
             }
         }
     }
