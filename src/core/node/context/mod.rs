@@ -139,6 +139,7 @@ pub(crate) struct Neighbour {
 
 /// The state of a node that its replicas may read.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Context {
     pub(super) config: NodeConfig,
     pub(super) clock: RegionClock,

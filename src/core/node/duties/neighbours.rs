@@ -79,6 +79,12 @@ impl Node {
         }
     }
 
+    /// Notes that this node runs only so that its data can be exported. It neither heals nor purges, which is up to the leader of the
+    /// topology. So it hands that leadership to a node that does, and takes none over.
+    pub fn set_export_only(&mut self) {
+        self.context.is_export_only = true;
+    }
+
     /// Decides whether this node takes the leaders (`cluster/colocation.rs`) of its neighbours.
     pub(crate) fn on_utilisation(&mut self, now: Time, percent: u8) {
         let config = &self.context.config;
@@ -201,7 +207,9 @@ impl Node {
             uninitialized: partitions(Replica::is_uninitialized),
             initialized: wanted.filter_map(is_initialized).collect(),
             leaderless: partitions(Replica::cannot_serve),
-            may_lead: self.context.may_lead() && !self.replicas.values().any(Replica::lacks_state),
+            may_lead: self.context.may_lead()
+                && !self.context.is_export_only
+                && !self.replicas.values().any(Replica::lacks_state),
             wall: self.context.clock.node(now, config.layout.me),
         };
 

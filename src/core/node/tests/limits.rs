@@ -59,6 +59,27 @@ fn full_nodes_change_their_metadata_and_nothing_else() {
 }
 
 #[test]
+fn a_node_that_only_exports_leads_the_topology_only_if_no_other_can() {
+    let mut cluster = with_metadata();
+    let leader =
+        |cluster: &Cluster| cluster.machines[&B].node.replicas[&METADATA_PARTITION].leader();
+    assert_eq!(leader(&cluster), Some(A));
+
+    // A is the preferred leader, so the others would hand back to it. In the end, C has nobody to hand over to.
+    for exporters in [&[A, B][..], &[C]] {
+        for id in exporters {
+            cluster.machine(*id).node.set_export_only();
+        }
+        cluster.advance(5 * SECOND);
+
+        for _ in 0..30 {
+            cluster.advance(SECOND);
+            assert_eq!(leader(&cluster), Some(C));
+        }
+    }
+}
+
+#[test]
 fn full_nodes_copy_their_metadata() {
     let mut cluster = with_metadata();
     leave_behind(&mut cluster, &[METADATA]);

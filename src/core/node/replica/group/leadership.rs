@@ -5,7 +5,7 @@
 
 use sterna_consensus::{Raft, ReplicaId};
 
-use crate::node::cluster::{node_of, replica_id};
+use crate::node::cluster::{METADATA, node_of, replica_id};
 use crate::node::context::Context;
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
@@ -55,13 +55,23 @@ impl Replica {
 
     /// Hands over if a voter with a clearly faster store is fit.
     pub(crate) fn transfer_to_faster_voter(&mut self, now: Time, context: &Context) {
+        self.transfer_to_any_of(|node| context.is_outpaced_by(node), now, context);
+    }
+
+    /// Hands over if one of the wanted voters is fit.
+    fn transfer_to_any_of(
+        &mut self,
+        is_wanted: impl Fn(NodeId) -> bool,
+        now: Time,
+        context: &Context,
+    ) {
         if self.leading_raft().is_none_or(Raft::is_transferring) {
             return;
         }
 
         let members = context.config.layout.members(self.partition).iter();
-        let mut faster = members.filter(|node| context.is_outpaced_by(**node));
-        let successor = faster.find_map(|node| self.fit_to_lead(*node, now, context));
+        let mut wanted = members.filter(|node| is_wanted(**node));
+        let successor = wanted.find_map(|node| self.fit_to_lead(*node, now, context));
 
         if let (Some(raft), Some(_)) = (&mut self.raft, successor)
             && raft.transfer_leadership(successor).is_ok()
@@ -87,6 +97,9 @@ impl Replica {
         if !self.is_leader() {
             self.handover.followed_at = now;
             return;
+        }
+        if context.is_export_only && self.partition.keyspace == METADATA {
+            return self.transfer_to_any_of(|_| true, now, context);
         }
         let is_strong = layout.is_strong(self.partition.keyspace);
         let is_fresh = is_strong && now.since(self.handover.followed_at) < STABLE_AFTER;
