@@ -21,7 +21,7 @@ use tokio::sync::mpsc::Receiver;
 use super::tests::{options, seeded_rng, start, wait_until};
 use crate::open::{IDENTITY, StoreOptions, WhenDamaged};
 use crate::threads::Cores;
-use crate::workers::Store;
+use crate::workers::{SetAside, Store};
 
 pub(super) const ORIGIN: Origin = Origin {
     region: RegionId(1),
@@ -133,14 +133,14 @@ fn a_purge_asks_before_each_store_that_it_deletes_and_a_cancel_saves_the_rest() 
     await_question();
     assert_eq!(kept(), 2);
 
-    store.confirm_purge(7);
+    store.confirm_purge(7, SetAside::Delete);
     await_question();
     assert_eq!(kept(), 1);
 
     // The leader has not heard of the cancel yet, and the confirmation was under way.
     store.cancel_purges(7);
     store.purge(7);
-    store.confirm_purge(7);
+    store.confirm_purge(7, SetAside::Delete);
     store.close();
     assert_eq!(kept(), 1);
 }

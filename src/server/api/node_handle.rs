@@ -13,7 +13,7 @@ use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, 
 use sterna_placement::healing::Testimony;
 use sterna_placement::membership::{ClusterId, Split};
 use sterna_placement::{Revision, Topology};
-use sterna_storage::{PurgeStep, ScrubStats};
+use sterna_storage::{PurgeStep, ScrubStats, SetAside};
 
 use crate::node::{
     Account, ChangeProgress, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange,
@@ -131,7 +131,7 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         false
     }
 
-    fn confirm_purge(&self, _id: u64) {}
+    fn confirm_purge(&self, _id: u64, _verdict: SetAside) {}
 
     fn cancel_purges(&self, _last_id: u64) {}
 
@@ -335,8 +335,8 @@ impl NodeHandle for Handle {
         Self::awaits_purge_confirmation(self, id)
     }
 
-    fn confirm_purge(&self, id: u64) {
-        Self::confirm_purge(self, id);
+    fn confirm_purge(&self, id: u64, verdict: SetAside) {
+        Self::confirm_purge(self, id, verdict);
     }
 
     fn cancel_purges(&self, last_id: u64) {

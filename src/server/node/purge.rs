@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sterna_consensus::LogIndex;
 use sterna_core::node::{Node, UnpurgedReplicas};
 use sterna_core::{NodeId, PartitionId};
-use sterna_storage::PurgeStep;
+use sterna_storage::{PurgeStep, SetAside};
 use tokio::sync::oneshot;
 
 use super::handle::Handle;
@@ -82,8 +82,8 @@ impl Handle {
     }
 
     /// See [`sterna_storage::Store::confirm_purge`].
-    pub(crate) fn confirm_purge(&self, id: u64) {
-        self.shared.store.confirm_purge(id);
+    pub(crate) fn confirm_purge(&self, id: u64, verdict: SetAside) {
+        self.shared.store.confirm_purge(id, verdict);
     }
 
     /// See [`sterna_storage::Store::cancel_purges`].

@@ -23,7 +23,7 @@ mod state;
 mod store;
 mod writer;
 
-pub use purge_order::PurgeStep;
+pub use purge_order::{PurgeStep, SetAside};
 pub use state::ScrubStats;
 pub use store::{Store, StoreStats};
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::log_thread::LogRequest;
 use super::maintenance::Maintenance;
-use super::purge_order::PurgeStep;
+use super::purge_order::{PurgeStep, SetAside};
 use super::scrub::POSITION_FILE;
 use super::writer::WriteRequest;
 use crate::database::journal;
@@ -297,7 +297,9 @@ impl Purge<'_> {
         let data = &self.store.shared.data_dir;
 
         for path in watched(DiskCall::Background, || unused_directories(data))? {
-            self.await_confirmation()?;
+            if self.await_confirmation()? == SetAside::Keep {
+                continue;
+            }
 
             let name = real_path(&path);
             let failed = |error: io::Error| {
@@ -316,14 +318,17 @@ impl Purge<'_> {
     }
 
     /// Waits until the node has asked the cluster whether the purge still runs.
-    fn await_confirmation(&self) -> Step {
+    fn await_confirmation(&self) -> Step<SetAside> {
         let order = &self.store.shared.purge;
         lock(order).ask_for_confirmation();
 
-        while !lock(order).is_confirmed(self.id) {
+        loop {
+            let verdict = lock(order).verdict(self.id);
+            if let Some(verdict) = verdict {
+                return Ok(verdict);
+            }
             self.pause(POLL_PAUSE)?;
         }
-        Ok(())
     }
 
     fn await_room(&self, bytes: u64) -> Step {

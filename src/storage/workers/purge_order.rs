@@ -27,13 +27,22 @@ pub enum PurgeStep {
     Done,
 }
 
+/// What a purge does with a store that was set aside.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SetAside {
+    /// It deletes the store.
+    Delete,
+    /// It leaves the store, which then counts as a foreign file.
+    Keep,
+}
+
 /// A store that was set aside may be the only copy of live data. An order may be a minute old, so it does not suffice to delete one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Confirmation {
     #[default]
     NotAsked,
     Asked,
-    Given,
+    Answered(SetAside),
 }
 
 /// The purge that the cluster has asked for.
@@ -89,14 +98,17 @@ impl PurgeOrder {
         self.open() == Some(id) && self.confirmation == Confirmation::Asked
     }
 
-    pub(super) fn confirm(&mut self, id: u64) {
+    pub(super) fn confirm(&mut self, id: u64, verdict: SetAside) {
         if self.awaits_confirmation(id) {
-            self.confirmation = Confirmation::Given;
+            self.confirmation = Confirmation::Answered(verdict);
         }
     }
 
-    pub(super) fn is_confirmed(&self, id: u64) -> bool {
-        self.open() == Some(id) && self.confirmation == Confirmation::Given
+    pub(super) fn verdict(&self, id: u64) -> Option<SetAside> {
+        let Confirmation::Answered(verdict) = self.confirmation else {
+            return None;
+        };
+        (self.open() == Some(id)).then_some(verdict)
     }
 }
 
@@ -123,14 +135,14 @@ mod tests {
     fn a_confirmation_counts_only_between_its_question_and_a_cancel() {
         let mut order = PurgeOrder::default();
         order.renew(7);
-        order.confirm(7);
+        order.confirm(7, SetAside::Delete);
         order.ask_for_confirmation();
-        order.confirm(6);
-        assert!(!order.is_confirmed(7));
+        order.confirm(6, SetAside::Delete);
+        assert_eq!(order.verdict(7), None);
 
-        order.confirm(7);
-        assert!(order.is_confirmed(7));
+        order.confirm(7, SetAside::Delete);
+        assert_eq!(order.verdict(7), Some(SetAside::Delete));
         order.cancel(7);
-        assert!(!order.is_confirmed(7));
+        assert_eq!(order.verdict(7), None);
     }
 }

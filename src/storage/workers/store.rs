@@ -25,7 +25,7 @@ use super::log_thread::{LogRequest, LogThread};
 use super::maintenance::Maintenance;
 use super::prefetch_pool::Prefetcher;
 use super::purge::PurgeThread;
-use super::purge_order::PurgeStep;
+use super::purge_order::{PurgeStep, SetAside};
 use super::reader::{ReadRequest, ReaderThread};
 use super::reclaim::ReclaimThread;
 use super::scrub::ScrubThread;
@@ -402,9 +402,9 @@ impl Store {
         lock(&self.shared.purge).awaits_confirmation(id)
     }
 
-    /// Allows the one deletion that the purge has asked for. The caller must have learned since then that the purge still runs.
-    pub fn confirm_purge(&self, id: u64) {
-        lock(&self.shared.purge).confirm(id);
+    /// Decides the one deletion that the purge has asked for. The caller must have learned since then that the purge still runs.
+    pub fn confirm_purge(&self, id: u64, verdict: SetAside) {
+        lock(&self.shared.purge).confirm(id, verdict);
     }
 
     /// Stops the work on a purge with this id or a lower one. After this call, it begins to delete no store.

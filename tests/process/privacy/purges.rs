@@ -145,7 +145,12 @@ fn start_without_grace(cluster: &mut ProcessCluster, nodes: &[impl AsRef<str>]) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return() {
-    let text = format!("out_after_s = 10\n{}", topology("dead", &[("us", 4)]));
+    // Each dead node has the only replica of some partitions of the cache.
+    let cache = "[[keyspace]]\nname = 'cache'\nmerge = 'redis'\npartitions = 4\nreplication = 1\n";
+    let text = format!(
+        "out_after_s = 10\n{}{cache}",
+        topology("dead", &[("us", 4)])
+    );
     let mut cluster = ProcessCluster::new(&text);
     let nodes = cluster.nodes();
     start_without_grace(&mut cluster, &nodes);
@@ -156,17 +161,23 @@ async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return()
     let names = Vec::from_iter(std::iter::repeat_with(|| marker(&mut rng)).take(12));
     for name in &names {
         cluster.retry("us-1", &format!("put {name} 1")).await;
+        cluster
+            .retry("us-1", &format!("put -k cache {name} 1"))
+            .await;
+        cluster
+            .retry("us-1", &format!("delete -k cache {name}"))
+            .await;
     }
 
     // The first node is replaced. The second cannot be, so the others archive their logs for it.
     cluster.kill(&["us-4"]);
     until("us-4 is replaced", async || {
         let list = cluster.get("us-1", "nodes");
-        let mut spares = list["spares"].as_array().unwrap().iter();
+        let spares = list["spares"].as_array().unwrap().iter();
+        let mut spares = spares.filter(|it| it["keyspace"] != "cache");
         health(&cluster, "us-1", "us-4")["out"] == true && spares.all(|it| it["lacking"] == 0)
     })
     .await;
-    cluster.succeed("us-1", "node may-stop us-3 --wait 1m");
     cluster.kill(&["us-3"]);
     for name in &names {
         cluster.retry("us-1", &format!("delete {name}")).await;
@@ -198,11 +209,22 @@ async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return()
         fs::rename(away, data).unwrap();
     }
 
+    // Nobody has asked for the next purge, so it leaves a store alone that has been set aside since the last one.
+    let asides = ["us-1", "us-4"].map(|it| cluster.path(&format!("data-{it}/store.damaged-1")));
+    for aside in &asides {
+        fs::create_dir(aside).unwrap();
+    }
+
     start_without_grace(&mut cluster, &dead);
     await_purges(&cluster, "us-1", "all nodes have purged", |it| {
         it["completed"][0].is_object() && it["partial"].is_null()
     })
     .await;
+    assert_eq!(asides.map(|it| it.exists()), [true, false]);
+    assert_has(
+        &cluster.succeed("us-1", "purge status"),
+        &["data-us-1/store.damaged-1"],
+    );
     assert_eq!(in_files(&cluster, &names), []);
 }
 
@@ -273,7 +295,10 @@ async fn a_node_that_only_exports_neither_purges_nor_heals() {
 
     assert_has(
         &cluster.succeed("eu-1", "purge status"),
-        &["has yet to take the lead"],
+        &[
+            "has yet to take the lead",
+            "us-1 leads no purge: it runs with --export-only",
+        ],
     );
     assert!(aside.exists());
 }

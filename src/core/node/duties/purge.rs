@@ -11,6 +11,8 @@ use crate::{NodeId, PartitionId};
 
 impl Node {
     /// Has the Raft log of each partition compacted up to an entry. Returns the replicas that may still have earlier entries or states.
+    ///
+    /// A partition without an entry has not let go of its deleted data, so only a replica without any data passes.
     pub fn purge_logs(&mut self, indexes: &BTreeMap<PartitionId, LogIndex>) -> UnpurgedReplicas {
         let layout = &self.context.config.layout;
         let mut unpurged = UnpurgedReplicas {
@@ -24,12 +26,14 @@ impl Node {
         for (partition, replica) in replicas.filter(|(it, _)| it.keyspace != METADATA) {
             if !layout.is_own(*partition) {
                 unpurged.leaving += 1;
-            } else if !indexes
-                .get(partition)
-                .is_some_and(|it| replica.purge_log(*it))
-            {
-                unpurged.behind += 1;
+                continue;
             }
+
+            let is_purged = match indexes.get(partition) {
+                Some(index) => replica.purge_log(*index),
+                None => replica.is_blank(),
+            };
+            unpurged.behind += usize::from(!is_purged);
         }
         unpurged
     }

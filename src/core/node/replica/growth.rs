@@ -16,6 +16,12 @@ impl Replica {
         !state.coverage.applied.is_empty()
             || last.any(|it| it.term > 0 && it.index > state.last_applied.index)
     }
+
+    /// Whether this replica has no data at all, not even a part of a copy.
+    pub(crate) fn is_blank(&self) -> bool {
+        !self.may_have_changes() && self.snapshot_fetch.is_none() && !self.disk.is_clearing()
+    }
+
     /// How long the data stays after the replica has left. A copy without a seal has nothing that an operator could want back.
     pub(super) fn deletion_delay(&self, context: &Context) -> Duration {
         let is_unsealed_copy = self.past.was_copy && self.applied.state.coverage.applied.is_empty();

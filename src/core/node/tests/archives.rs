@@ -64,6 +64,15 @@ fn a_purge_deletes_the_archive_of_a_node_only_if_it_goes_on_without_that_node() 
 }
 
 #[test]
+fn a_replica_with_data_holds_up_a_purge_that_has_left_its_partition_out() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+
+    let unpurged = cluster.machine(A).node.purge_logs(&BTreeMap::new());
+    assert_eq!(unpurged.behind, 1);
+}
+
+#[test]
 fn nothing_is_archived_while_all_members_follow() {
     let mut cluster = Cluster::new(&[A, B, C]);
     for _ in 0..20 {

@@ -3,9 +3,10 @@
 //! A wrong decision is harmless, because the result names the node, and another purge follows. But it costs that purge, and a copy of
 //! each replica that the node still has. So a purge outlasts a restart of a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sterna_core::{Duration, NodeId};
+use sterna_placement::{Keyspace, Topology};
 
 /// A node that is out has been dead for long. This only makes sure that it has not returned, although a question may be lost.
 const PATIENCE_IF_OUT: Duration = Duration::from_secs(5);
@@ -18,6 +19,23 @@ pub(super) fn patience(is_out: bool, out_after: Option<Duration>) -> Duration {
         return PATIENCE_IF_OUT;
     }
     out_after.map_or(PATIENCE_MAX, |it| it.min(PATIENCE_MAX))
+}
+
+/// Whether a partition of this keyspace may have its only replica on one of the nodes that are `away`.
+///
+/// Only such a partition can be left out. One with a replica on a living node cannot let go of deleted data without a majority in
+/// each region, so that node could not become clean.
+pub(super) fn may_be_away(
+    keyspace: &Keyspace,
+    topology: &Topology,
+    away: &BTreeSet<NodeId>,
+) -> bool {
+    let [region] = keyspace.regions[..] else {
+        return false;
+    };
+
+    let is_in_region = |node: &NodeId| topology.region_of(*node).is_some_and(|it| it.id == region);
+    keyspace.replication_in(region) == 1 && away.iter().any(is_in_region)
 }
 
 /// Since when nodes have taken no part. Times count from any fixed moment.

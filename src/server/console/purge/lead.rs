@@ -1,20 +1,21 @@
 //! Takes a purge through its stages. Every step may be repeated, so any node can go on where another has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 
 use futures_util::future::join_all;
 use sterna_consensus::LogIndex;
 use sterna_core::{Duration, Feature, KeyspaceId, NodeId, PartitionId, RegionId, Wall};
 use sterna_placement::{Keyspace, Topology};
 use sterna_wire::purge::{CompletedPurge, ForeignFiles, PurgeProgress, PurgeStage, PurgeWait};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Error, NodeHandle};
 use crate::console::Console;
 
-use super::absence::{Absences, patience};
-use super::nodes::{Unfinished, purge_files, purge_logs};
+use super::absence::{Absences, may_be_away, patience};
+use super::nodes::{Unfinished, is_present, purge_files, purge_logs};
 use super::record::{Record, Running};
 use super::release::{Indexes, Release};
 
@@ -28,6 +29,7 @@ const REFRESH_EVERY: Duration = Duration::from_mins(1);
 struct Released {
     /// If they change, it must be done again.
     regions: Vec<RegionId>,
+    /// A partition has no indexes if it was left out, because its only replica is away.
     partitions: BTreeMap<u16, Indexes>,
 }
 
@@ -44,6 +46,8 @@ pub(super) struct Lead<N> {
     calls: Semaphore,
     led_since: Instant,
     absences: Absences,
+    /// In the first stage, the nodes that have been absent for too long.
+    away: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl<N: NodeHandle> Lead<N> {
@@ -54,6 +58,7 @@ impl<N: NodeHandle> Lead<N> {
             calls: Semaphore::new(CONCURRENT_CALLS),
             led_since: Instant::now(),
             absences: Absences::default(),
+            away: watch::Sender::default(),
         }
     }
 
@@ -140,7 +145,14 @@ impl<N: NodeHandle> Lead<N> {
             if let Some(wait) = growth_wait(topology) {
                 self.note(PurgeStage::State, 0, vec![wait]);
             } else if !pending.is_empty() {
-                let done = join_all(pending.into_iter().map(|it| self.release_keyspace(it))).await;
+                let mut absences = std::mem::take(&mut self.absences);
+                let releases = join_all(pending.into_iter().map(|it| self.release_keyspace(it)));
+                let done = tokio::select! {
+                    done = releases => done,
+                    never = self.watch_absences(&mut absences) => match never {},
+                };
+
+                self.absences = absences;
                 released.extend(done.into_iter().flatten());
                 continue;
             } else if let Some(skipped) = self.purge_logs(&released, epoch).await {
@@ -149,7 +161,78 @@ impl<N: NodeHandle> Lead<N> {
                 self.lower_indexes(&mut released).await;
                 refreshed_at = Instant::now();
             }
+
+            self.forget_returned(&mut released).await;
             sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Keeps [`Self::away`] current while the partitions are released.
+    #[expect(clippy::infinite_loop, reason = "its caller drops it")]
+    async fn watch_absences(&self, absences: &mut Absences) -> Infallible {
+        loop {
+            sleep(POLL_PAUSE).await;
+            if !self.console.api.supports(Feature::PartialPurges) {
+                continue;
+            }
+
+            let topology = self.console.api.node.topology();
+            let nodes = Vec::from_iter(topology.nodes().map(|it| it.id));
+            let questions = nodes.iter().map(|it| is_present(&self.console, *it));
+            let answers = join_all(Vec::from_iter(questions)).await;
+
+            let mut away = BTreeSet::new();
+            for (node, has_answered) in nodes.into_iter().zip(answers) {
+                let limit = patience(topology.out.contains(&node), topology.out_after);
+                if has_answered {
+                    absences.on_present(node);
+                } else if absences.on_absent(node, self.led_since.elapsed()) >= limit {
+                    away.insert(node);
+                }
+            }
+            self.away.send_replace(away);
+        }
+    }
+
+    /// Returns no indexes if the partition is left out, because its only replica seems to be away.
+    ///
+    /// A wrong guess cannot make the result untrue: without an index, no node that has data of the partition passes the second stage.
+    async fn release_partition(&self, keyspace: &Keyspace, number: u16, began: Wall) -> Indexes {
+        let release = self.release(keyspace, number);
+        let loss = async {
+            loop {
+                sleep(POLL_PAUSE).await;
+                let is_suspect =
+                    may_be_away(keyspace, &self.console.api.topology, &self.away.borrow());
+                if is_suspect && release.current_indexes().await.is_empty() {
+                    return;
+                }
+            }
+        };
+
+        tokio::select! {
+            indexes = release.run(began) => indexes,
+            () = loss => Indexes::new(),
+        }
+    }
+
+    /// Has each keyspace released again in which a partition that was left out answers now.
+    async fn forget_returned(&self, released: &mut BTreeMap<KeyspaceId, Released>) {
+        for keyspace in &self.console.api.topology.keyspaces {
+            let partitions = released.get(&keyspace.id).into_iter();
+            let left_out = partitions
+                .flat_map(|it| &it.partitions)
+                .filter(|(_, it)| it.is_empty());
+            let releases =
+                Vec::from_iter(left_out.map(|(number, _)| self.release(keyspace, *number)));
+
+            let answers = join_all(Vec::from_iter(
+                releases.iter().map(Release::current_indexes),
+            ))
+            .await;
+            if answers.iter().any(|it| !it.is_empty()) {
+                released.remove(&keyspace.id);
+            }
         }
     }
 
@@ -159,8 +242,12 @@ impl<N: NodeHandle> Lead<N> {
         let began = Wall(self.purge.began_ms.saturating_mul(1000));
 
         let numbers = 0..api.partition_count(keyspace);
-        let releases = numbers
-            .map(|number| async move { (number, self.release(keyspace, number).run(began).await) });
+        let releases = numbers.map(|number| async move {
+            (
+                number,
+                self.release_partition(keyspace, number, began).await,
+            )
+        });
         let change = async {
             let is_same = |now: &Keyspace| now.regions == keyspace.regions;
             while api

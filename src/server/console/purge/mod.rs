@@ -11,19 +11,22 @@ mod release;
 
 use std::convert::Infallible;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use sterna_core::{Duration, NodeId, Wall};
 use sterna_wire::purge::{PurgeProgress, PurgeStage, PurgeWait, Purges, RunningPurge};
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Error, ErrorKind, NodeHandle};
+use crate::node::NoAnswer;
 
 use super::Console;
 
 pub(super) use board::Board;
 use lead::Lead;
 pub(super) use nodes::PurgeQuestion;
-use nodes::is_present;
+use nodes::{EXPORT_ONLY, is_present};
 use record::{Record, Running};
 
 /// How often a node looks whether it must lead a purge.
@@ -99,12 +102,23 @@ async fn progress<N: NodeHandle>(console: &Console<N>, purge: &Running) -> Purge
     let home = console.api.topology.region(revision.home());
 
     let nodes = home.into_iter().flat_map(|it| &it.nodes);
-    let questions = nodes.map(|it| Box::pin(PurgeQuestion::Progress(purge.id).ask(console, it.id)));
-    let questions = Vec::from_iter(questions);
-    if !questions.is_empty()
-        && let Ok((progress, _)) = select_ok(questions).await
-    {
-        return progress;
+    let questions = nodes.map(|node| async move {
+        let answer = PurgeQuestion::Progress(purge.id).ask(console, node.id);
+        (node, answer.await)
+    });
+    let mut answers = FuturesUnordered::from_iter(questions);
+
+    let mut waiting = Vec::new();
+    while let Some((node, answer)) = answers.next().await {
+        match answer {
+            Ok(progress) => return progress,
+            Err(NoAnswer::Failed(cause)) if cause == EXPORT_ONLY => waiting.push(PurgeWait {
+                region: Some(revision.home.clone()),
+                node: Some(node.name.clone()),
+                message: format!("node {} leads no purge: {cause}", node.name),
+            }),
+            Err(NoAnswer::Failed(_) | NoAnswer::Unreachable) => {}
+        }
     }
 
     let wait = PurgeWait {
@@ -115,6 +129,8 @@ async fn progress<N: NodeHandle>(console: &Console<N>, purge: &Running) -> Purge
             revision.home
         ),
     };
+    waiting.push(wait);
+
     PurgeProgress {
         stage: if purge.is_released {
             PurgeStage::Files
@@ -122,7 +138,7 @@ async fn progress<N: NodeHandle>(console: &Console<N>, purge: &Running) -> Purge
             PurgeStage::State
         },
         percent: 0,
-        waiting: vec![wait],
+        waiting,
     }
 }
 

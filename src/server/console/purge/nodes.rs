@@ -25,6 +25,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node names so many of its foreign files. The record of purges keeps those of all nodes in one value.
 const FOREIGN_PATHS_MAX: usize = 5;
 
+/// The answer of a node that only exports to every question.
+pub(super) const EXPORT_ONLY: &str = "it runs with --export-only";
+
 /// What nodes ask each other about a purge. No question and no answer has the data of a client.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -51,7 +54,7 @@ impl PurgeQuestion {
     ) -> Result<Bytes, String> {
         let node = &api.node;
         if node.is_export_only() {
-            return Err("it runs with --export-only".to_owned());
+            return Err(EXPORT_ONLY.to_owned());
         }
 
         match self {
@@ -101,8 +104,9 @@ async fn advance_store<N: NodeHandle>(api: &Api<N>, id: u64) -> Result<Option<Pu
         )
     })?;
 
-    if record.running.is_some_and(|it| it.id == id) {
-        api.node.confirm_purge(id);
+    if let Some(purge) = record.running.filter(|it| it.id == id) {
+        api.node
+            .confirm_purge(id, purge.verdict_for(api.node.node()));
     } else {
         api.node.cancel_purges(id);
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use sterna_core::{
     Condition, Data, Denied, Duration, Etag, NodeId, Outcome, ReadWhat, RegionId, Write, WriteOp,
 };
+use sterna_storage::SetAside;
 use sterna_wire::purge::CompletedPurge;
 
 use crate::api::{Api, Error, ErrorKind, MetadataKey, NodeHandle, millis};
@@ -45,6 +46,22 @@ pub(super) struct Running {
     /// The nodes whose replicas have not, because they were away. New files would not help them. Since cluster version 12.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) skipped: BTreeSet<NodeId>,
+    /// If it has begun by itself because a node has returned: the nodes that the last purge has lacked. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    follow_up_for: Option<BTreeSet<NodeId>>,
+}
+
+impl Running {
+    /// What a node does with the stores that it has set aside.
+    ///
+    /// Nobody has asked for a follow-up, or knows its time. A node that took part in the last purge has set its stores aside since
+    /// then, so they lack what that purge was for, and an operator may still need them.
+    pub(super) fn verdict_for(&self, node: NodeId) -> SetAside {
+        match &self.follow_up_for {
+            Some(missing) if !missing.contains(&node) => SetAside::Keep,
+            Some(_) | None => SetAside::Delete,
+        }
+    }
 }
 
 impl Record {
@@ -67,6 +84,7 @@ impl Record {
                 began_ms: now_ms,
                 is_released: false,
                 skipped: BTreeSet::new(),
+                follow_up_for: None,
             });
             self.first_began_ms.get_or_insert(now_ms);
             self.last_began_ms = Some(now_ms);
@@ -91,10 +109,17 @@ impl Record {
 
     /// Begins a purge if the last one has lacked this node. It is one of all nodes, since the node needs their help to catch up.
     pub(super) fn on_returned(&mut self, node: &str, now_ms: u64) {
-        if self.awaited_nodes(now_ms).iter().any(|it| it == node) {
-            self.request(now_ms);
-            self.pause_follow_ups(now_ms);
+        let awaited = self.awaited_nodes(now_ms).iter();
+        let missing = BTreeSet::from_iter(awaited.map(|it| NodeId::of(it)));
+        if !missing.contains(&NodeId::of(node)) {
+            return;
         }
+
+        self.request(now_ms);
+        if let Some(running) = &mut self.running {
+            running.follow_up_for = Some(missing);
+        }
+        self.pause_follow_ups(now_ms);
     }
 
     fn pause_follow_ups(&mut self, now_ms: u64) {
@@ -256,6 +281,22 @@ mod tests {
         complete(&mut record, 30);
         assert_eq!(record.purged_until_ms(), Some(20));
         assert_eq!((record.partial, record.follow_up_from_ms), (None, None));
+    }
+
+    #[test]
+    fn a_follow_up_deletes_only_the_stores_of_the_nodes_that_were_missing() {
+        let verdicts = |record: &Record| {
+            let running = record.running.as_ref().unwrap();
+            ["us-1", "us-4"].map(|it| running.verdict_for(NodeId::of(it)))
+        };
+
+        let mut record = lacking(&["us-4"]);
+        record.on_returned("us-4", 20);
+        record.request(25);
+        assert_eq!(verdicts(&record), [SetAside::Keep, SetAside::Delete]);
+
+        complete(&mut record, 30);
+        assert_eq!(verdicts(&record), [SetAside::Delete; 2]);
     }
 
     #[test]
