@@ -155,8 +155,8 @@ impl Inquiries {
 }
 
 impl Handle {
-    /// Asks another node a question that names no key. The time for the way is added to the timeout. Returns sooner if no node is
-    /// connected to it.
+    /// Asks another node a question that names no key. Long round trips extend the timeout. Returns sooner if no node is connected
+    /// to it.
     ///
     /// # Errors
     /// There is no answer.
@@ -208,7 +208,7 @@ impl Handle {
         let send = |to| shared.send_inquiry(lane, to, inquiry.clone());
 
         let began = Instant::now();
-        let deadline = began + timeout + shared.longest_way();
+        let deadline = began + timeout.max(shared.timeout_min());
 
         // The routes on which an answer may still come.
         let (mut routes, mut reply) = (0, None);
@@ -378,11 +378,11 @@ impl NodeState {
         relays.into_values().collect()
     }
 
-    /// How long a question and its answer may travel. Through a relay, they take two round trips.
-    fn longest_way(&self) -> Duration {
+    /// The least timeout of a question. Through a relay it takes two round trips, and a third is the margin for its answer.
+    fn timeout_min(&self) -> Duration {
         let peers = self.network.stats().into_iter();
         let round_trips = peers.filter(|peer| peer.is_connected).map(|peer| peer.rtt);
-        2 * round_trips.max().unwrap_or_default()
+        3 * round_trips.max().unwrap_or_default()
     }
 
     /// Returns whether the inquiry was queued.
