@@ -434,7 +434,7 @@ impl DeletedPage {
     }
 }
 
-/// The [regions of requests](Request::region) that reach each Raft group of a partition. A strong keyspace has only one.
+/// The [regions of requests](sterna_core::Request::region) that reach each Raft group of a partition. A strong keyspace has only one.
 pub(super) fn groups_of(keyspace: &Keyspace) -> Vec<Option<RegionId>> {
     if keyspace.is_strong {
         vec![None]
