@@ -87,7 +87,10 @@ impl Pair {
         };
         if SLOW.iter().any(|start| ours.starts_with(start)) {
             self.ours.drain();
-            return Err(io::ErrorKind::TimedOut.into());
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("{}: {ours}", command.line(0)),
+            ));
         }
         let name = command.words.first().map(|name| name.to_ascii_uppercase());
         let mut is_equal = |command: &Command, ours: &Reply, theirs: &Reply| {
