@@ -61,10 +61,11 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
 
 /// An unreadable file does not stop the node. It then believes all that its neighbours remember up to the end of its log.
 fn load(data: &Path) -> DiskHistory {
-    encoded_file::read(data, HISTORY_FILE).unwrap_or_else(|error| {
+    let stored = encoded_file::read(data, HISTORY_FILE).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the file `{HISTORY_FILE}`: this node learns again how far the disks of the others are");
-        DiskHistory::default()
-    })
+        None
+    });
+    stored.unwrap_or_default()
 }
 
 impl Handle {

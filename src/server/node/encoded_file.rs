@@ -10,19 +10,24 @@ use sterna_storage::file;
 
 const VERSION: u8 = 1;
 
-/// Reads a file. One that does not exist has the default value.
-pub(super) fn read<T: DeserializeOwned + Default>(data: &Path, name: &str) -> io::Result<T> {
+/// Reads a file. `None` if it does not exist.
+pub(super) fn read<T: DeserializeOwned>(data: &Path, name: &str) -> io::Result<Option<T>> {
     let content = match std::fs::read(data.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(T::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         content => content?,
     };
 
     let encoded = file::verified(&content).ok_or_else(|| io::Error::other("it is damaged"))?;
-    codec::decode_stored(VERSION, encoded).map_err(io::Error::other)
+    let value = codec::decode_stored(VERSION, encoded).map_err(io::Error::other)?;
+    Ok(Some(value))
 }
 
 /// Replaces a file.
 pub(super) fn write(data: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
-    let encoded = codec::encode(VERSION, value);
-    file::replace(data, name, &file::with_checksum(&encoded))
+    file::replace(data, name, &content_of(value))
+}
+
+/// The bytes of a file with this value.
+pub(super) fn content_of(value: &impl Serialize) -> Vec<u8> {
+    file::with_checksum(&codec::encode(VERSION, value))
 }

@@ -7,17 +7,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use sterna_core::{RegionId, Time, codec};
+use sterna_core::{RegionId, Time};
 use sterna_placement::healing::{FileIdentity, MetRegions, NOTE_EVERY};
 use sterna_storage::file;
 use tokio_util::sync::CancellationToken;
 
 use super::disk::next_check;
+use super::encoded_file;
 use super::handle::Handle;
 use super::tasks::Tasks;
 
 const NOTE_FILE: &str = "met-regions";
-const VERSION: u8 = 1;
 
 /// Takes over the note of the last process, and then renews it until `stop`.
 pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) {
@@ -58,15 +58,12 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
 
 /// The regions of the note. Empty if there is none, or if it may be on an old disk.
 fn read(data: &Path, now_ms: u64) -> io::Result<BTreeSet<RegionId>> {
-    let path = data.join(NOTE_FILE);
-    let content = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
-        content => content?,
+    let Some(note) = encoded_file::read::<MetRegions>(data, NOTE_FILE)? else {
+        return Ok(BTreeSet::new());
     };
 
-    let encoded = file::verified(&content).ok_or_else(|| io::Error::other("it is damaged"))?;
-    let note: MetRegions = codec::decode_stored(VERSION, encoded).map_err(io::Error::other)?;
-    if !note.is_of_last_run(identity(&fs::metadata(&path)?), now_ms) {
+    let metadata = fs::metadata(data.join(NOTE_FILE))?;
+    if !note.is_of_last_run(identity(&metadata), now_ms) {
         return Ok(BTreeSet::new());
     }
     Ok(note.regions)
@@ -79,7 +76,7 @@ fn write(data: &Path, regions: BTreeSet<RegionId>, at_ms: u64) -> io::Result<()>
             at_ms,
             file: identity(&new.metadata()?),
         };
-        Ok(file::with_checksum(&codec::encode(VERSION, &note)))
+        Ok(encoded_file::content_of(&note))
     })
 }
 

@@ -24,10 +24,11 @@ pub(crate) fn lost_data_advice(keyspace: &str, region: &str) -> String {
 
 /// Reads the stored record; blocks. An unreadable one does not stop the node, because the leaders repeat what they have.
 pub(super) fn load(data: &Path) -> WitnessRecord {
-    encoded_file::read(data, WITNESS_FILE).unwrap_or_else(|error| {
+    let stored = encoded_file::read(data, WITNESS_FILE).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the file `{WITNESS_FILE}`: this node learns again which keyspaces have data");
-        WitnessRecord::default()
-    })
+        None
+    });
+    stored.unwrap_or_default()
 }
 
 /// Keeps the file and the warning current, until `stop`.
