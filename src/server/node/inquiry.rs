@@ -378,7 +378,7 @@ impl NodeState {
         relays.into_values().collect()
     }
 
-    /// The least timeout of a question. Through a relay it takes two round trips, and a third is the margin for its answer.
+    /// The least timeout of a question. A question and its answer take two round trips through a relay. The third is a margin.
     fn timeout_min(&self) -> Duration {
         let peers = self.network.stats().into_iter();
         let round_trips = peers.filter(|peer| peer.is_connected).map(|peer| peer.rtt);

@@ -79,8 +79,8 @@ impl Node {
         }
     }
 
-    /// Notes that this node runs only so that its data can be exported. It neither heals nor purges, which is up to the leader of the
-    /// topology. So it hands that leadership to a node that does, and takes none over.
+    /// Notes that this node runs only so that its data can be exported. The leader of the topology must heal and purge, which such
+    /// a node never does. So it hands that leadership over, and no other node hands it any.
     pub fn set_export_only(&mut self) {
         self.context.is_export_only = true;
     }

@@ -12,7 +12,7 @@ use crate::{NodeId, PartitionId};
 impl Node {
     /// Has the Raft log of each partition compacted up to an entry. Returns the replicas that may still have earlier entries or states.
     ///
-    /// A partition without an entry has not let go of its deleted data, so only a replica without any data passes.
+    /// A partition that is not in `indexes` may still have deleted data. So its replica counts as purged only if it is empty.
     pub fn purge_logs(&mut self, indexes: &BTreeMap<PartitionId, LogIndex>) -> UnpurgedReplicas {
         let layout = &self.context.config.layout;
         let mut unpurged = UnpurgedReplicas {

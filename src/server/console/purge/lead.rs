@@ -216,7 +216,7 @@ impl<N: NodeHandle> Lead<N> {
         }
     }
 
-    /// Has each keyspace released again in which a partition that was left out answers now.
+    /// Forgets the release of a keyspace if a partition that it has left out answers now. The release is then repeated.
     async fn forget_returned(&self, released: &mut BTreeMap<KeyspaceId, Released>) {
         for keyspace in &self.console.api.topology.keyspaces {
             let partitions = released.get(&keyspace.id).into_iter();
@@ -226,10 +226,8 @@ impl<N: NodeHandle> Lead<N> {
             let releases =
                 Vec::from_iter(left_out.map(|(number, _)| self.release(keyspace, *number)));
 
-            let answers = join_all(Vec::from_iter(
-                releases.iter().map(Release::current_indexes),
-            ))
-            .await;
+            let questions = Vec::from_iter(releases.iter().map(Release::current_indexes));
+            let answers = join_all(questions).await;
             if answers.iter().any(|it| !it.is_empty()) {
                 released.remove(&keyspace.id);
             }
@@ -243,10 +241,8 @@ impl<N: NodeHandle> Lead<N> {
 
         let numbers = 0..api.partition_count(keyspace);
         let releases = numbers.map(|number| async move {
-            (
-                number,
-                self.release_partition(keyspace, number, began).await,
-            )
+            let indexes = self.release_partition(keyspace, number, began).await;
+            (number, indexes)
         });
         let change = async {
             let is_same = |now: &Keyspace| now.regions == keyspace.regions;
