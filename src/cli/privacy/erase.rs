@@ -99,6 +99,9 @@ impl EraseArgs {
             writeln!(notes, "note: {finding}")?;
         }
 
+        // Without the check, a concurrent write may have kept the data alive.
+        let is_checked = erasure.findings.is_some();
+
         if !self.purge && self.json {
             writeln!(out, "{}", visible_json(&json!(erasure)))?;
         } else if !self.purge {
@@ -117,9 +120,9 @@ impl EraseArgs {
                 erasure,
             };
             self.write_receipt(&receipt, out, notes)?;
-            return Ok(Exit::success_if(receipt.purge.is_complete()));
+            return Ok(Exit::success_if(is_checked && receipt.purge.is_complete()));
         }
-        Ok(Exit::Success)
+        Ok(Exit::success_if(is_checked))
     }
 
     fn request(&self) -> Result<EraseRequest> {

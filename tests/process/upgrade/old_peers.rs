@@ -2,7 +2,7 @@
 
 use sterna_core::CLUSTER_VERSION_MIN;
 
-use super::{launch_older, old_program, retry_older, run_older, start_old, with_redis};
+use super::{launch_old, launch_older, old_program, retry_older, run_older, start_old, with_redis};
 use crate::harness::{ProcessCluster, assert_has, topology, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,6 +42,22 @@ async fn a_peer_below_the_previous_version_is_refused_with_advice_and_no_write_i
             cluster.succeed(node, &format!("get {key}"));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_that_the_previous_release_cannot_check_is_no_success() {
+    let Some(program) = old_program() else {
+        return;
+    };
+    let cluster = launch_old(&topology("unchecked", &[("eu", 1)]), &program).await;
+    cluster.retry("eu-1", "put ada Lisbon").await;
+
+    let printed = cluster.expect(1, "eu-1", "erase ada --yes");
+    assert_has(
+        &printed,
+        &["Repeat the erasure when all nodes are upgraded"],
+    );
+    cluster.expect(1, "eu-1", "get ada");
 }
 
 /// An empty node of the previous release greets with the low version that its file needs.
