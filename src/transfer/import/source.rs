@@ -296,6 +296,12 @@ mod tests {
     }
 
     #[test]
+    fn utf16_that_was_appended_to_utf8_is_not_taken_for_keys() {
+        let wanted = ["2 a=x", "3 ! its key has zero bytes"];
+        check("csv k v", b"k,v\na,x\nb\0,\0y\0", &wanted);
+    }
+
+    #[test]
     fn numbers_keep_the_digits_of_the_file() {
         for number in "94.59469765489223 18446744073709551616 1.50 1e400 -0 0.1E+2".split(' ') {
             check_all(&[

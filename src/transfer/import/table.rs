@@ -428,6 +428,11 @@ impl Table {
     }
 
     fn content(&self) -> Content {
+        // PowerShell's `>>` appends UTF-16 to a file in UTF-8. Such lines are valid UTF-8, but their keys are not those that were meant.
+        if self.record.get(self.key).is_some_and(|it| it.contains(&0)) {
+            return Err("its key has zero bytes, as UTF-16 has: save the whole file as UTF-8, or use NDJSON for binary keys".to_owned());
+        }
+
         let key = self.cell(self.key)?.unwrap_or_default().into();
         if let Some(value) = self.value {
             let value = self.cell(value)?.unwrap_or_default();
