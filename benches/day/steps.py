@@ -259,19 +259,19 @@ def stopped(day: Day, node: Node) -> Iterator[None]:
 @contextmanager
 def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
     """The block makes one copy of the data obsolete on each node. Waits until they have erased it, and returned half of its space."""
-    cpu_before = [eraser_cpu_s(node) for node in nodes]
+    cpu_before = [wiper_cpu_s(node) for node in nodes]
     yield
 
     data_bytes = day.load.key_count * VALUE_BYTES
     goal_bytes = {node: node.metric("store_bytes") - data_bytes / 2 for node in nodes}
     last_cpu = cpu_before
     worked_at = time.monotonic()
-    # What the eraser does before this time may concern other replicas.
+    # What the wiper does before this time may concern other replicas.
     due_at = worked_at + DELETE_AFTER_S
 
-    def is_erased() -> bool:
+    def is_wiped() -> bool:
         nonlocal last_cpu, worked_at
-        cpu = [eraser_cpu_s(node) for node in nodes]
+        cpu = [wiper_cpu_s(node) for node in nodes]
         if cpu != last_cpu:
             last_cpu, worked_at = cpu, time.monotonic()
 
@@ -285,14 +285,14 @@ def deletion(day: Day, nodes: list[Node]) -> Iterator[None]:
         return not goal_bytes
 
     with day.timed("erasure"):
-        day.cluster.wait("the obsolete copy is erased", is_erased)
+        day.cluster.wait("the obsolete copy is wiped", is_wiped)
 
     if data_bytes >= DRAINED_BYTES_MIN:
         with day.timed("return of space"):
             day.cluster.wait("half of the obsolete copy's space is free", is_freed)
 
 
-def eraser_cpu_s(node: Node) -> float:
+def wiper_cpu_s(node: Node) -> float:
     """Neither the log nor the metrics say when a replica is deleted, but one thread does nothing else."""
     return node.process.cpu_s_of_threads(["sterna-erase"])
 

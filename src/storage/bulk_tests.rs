@@ -1,4 +1,4 @@
-//! Tests of large copies and erasures, which replace spans by sorted tables. They use a store at a small scale, and count rows and bytes.
+//! Tests of large copies and wipes, which replace spans by sorted tables. They use a store at a small scale, and count rows and bytes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -159,7 +159,7 @@ fn a_copy_that_begins_again_keeps_nothing_of_the_first_one() {
 }
 
 #[test]
-fn a_large_erasure_writes_few_rows_and_frees_the_disk() {
+fn a_large_wipe_writes_few_rows_and_frees_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = start(directory.path());
     for first in (0..12_000).step_by(1_000) {

@@ -57,7 +57,7 @@ impl CacheSize {
         self.unscaled_buffer_bytes() / self.scale
     }
 
-    /// Beyond this size, a copy or a span that is erased is worth two flushes, after which it bypasses the write buffer.
+    /// Beyond this size, a copy or a span that is wiped is worth two flushes, after which it bypasses the write buffer.
     pub(super) fn bulk_bytes_min(self) -> u64 {
         self.buffer_bytes() / 8
     }

@@ -652,14 +652,14 @@ pub(super) fn in_memory(keys: Range<u32>, value_bytes: usize) -> (Applier, Memor
 }
 
 #[test]
-fn an_erasure_reads_each_row_once() {
+fn a_wipe_reads_each_row_once() {
     let (mut applier, store) = in_memory(0..5_000, 10);
-    let mut erasure = applier.begin_erasure(FIRST).unwrap();
+    let mut wipe = applier.begin_wipe(FIRST).unwrap();
     let mut left = store.clone();
 
     // Nothing is deleted in what it reads, so it would find the same rows if it began again.
-    while !erasure.is_done() {
-        let rows = erasure.next_rows(&store).unwrap();
+    while !wipe.is_done() {
+        let rows = wipe.next_rows(&store).unwrap();
         assert!(rows.len() <= 2_048);
 
         for (space, name) in rows {
@@ -671,7 +671,7 @@ fn an_erasure_reads_each_row_once() {
 }
 
 #[test]
-fn other_partitions_overtake_an_erasure_and_its_own_writes_do_not() {
+fn other_partitions_overtake_a_wipe_and_its_own_writes_do_not() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = Running::start(directory.path(), u64::MAX);
     running.fill(0..5_000, 10);
@@ -834,7 +834,7 @@ fn cold_keys_are_read_side_by_side_and_a_cached_one_does_not_wait() {
 }
 
 #[test]
-fn a_store_beyond_its_caches_reads_only_summaries_to_overwrite_and_erases_them() {
+fn a_store_beyond_its_caches_reads_only_summaries_to_overwrite_and_wipes_them() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = Running::start(directory.path(), u64::MAX);
     let summaries = |running: &Running| {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::evaluation::{CommandBatch, KeyRequest, LEADER_GRACE, Task, TaskOutcome};
 use crate::model::tables::{TableData, TableRead, TableTask};
-use crate::state::forget::{ForgetData, ForgetRequest};
+use crate::state::erase::{EraseData, EraseStep};
 use crate::state::growth::{GrowthData, GrowthRequest};
 use crate::state::purge::{PurgeData, PurgeRequest};
 use crate::state::{
@@ -138,7 +138,7 @@ pub enum Operation {
     /// A step of a purge in a partition.
     Purge(u16, Box<PurgeRequest>),
     /// A step of an erasure in a partition.
-    Forget(u16, Box<ForgetRequest>),
+    Erase(u16, Box<EraseStep>),
     /// [`Operation::Trace`] for an attempt of [`Task::LoggedCommands`]. If that has run, this returns its outcome. Since cluster version 12.
     OutcomeQuery(u16, Box<attempt::Attempt>),
 }
@@ -180,7 +180,7 @@ impl Operation {
             | Self::TableRead(..)
             | Self::FeedWithCursor(..)
             | Self::OutcomeQuery(..)
-            | Self::Forget(..) => true,
+            | Self::Erase(..) => true,
         }
     }
 
@@ -424,8 +424,8 @@ pub enum Data {
     FeedWithCursor(FeedAnswer, Box<FeedCursor>),
     /// The answer to [`Operation::Purge`].
     Purge(Box<PurgeData>),
-    /// The answer to [`Operation::Forget`].
-    Forget(Box<ForgetData>),
+    /// The answer to [`Operation::Erase`].
+    Erase(Box<EraseData>),
 }
 
 /// Why a request is invalid.

@@ -299,7 +299,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
         Ok(page)
     }
 
-    /// The clears that may have erased records of a page, except for those among the `included` keys.
+    /// The clears that may have removed records of a page, except for those among the `included` keys.
     fn missing_clears(
         &self,
         page: &ReplicationBatch,
@@ -311,7 +311,7 @@ impl<'a, R: Read + ?Sized> LogReader<'a, R> {
 
         for (key, record) in &page.records {
             if let Some(collection) = collection_of(&key.element)
-                && page.is_erased(record.as_ref())
+                && page.left_no_trace(record.as_ref())
                 && let name = RecordKey::new(key.key.clone(), Element::Clear(collection))
                 && included.insert(name.clone())
                 && let Some(clear) = read_record(self.partition.records(), &name, self.store)?

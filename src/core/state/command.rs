@@ -10,7 +10,7 @@ use crate::{
     Coverage, Origin, Record, RecordKey, RegionId, Span, Timestamp, VersionVector, Wall, Watermark,
 };
 
-use super::forget::Remnant;
+use super::erase::Remnant;
 use super::{Inbound, StagingLimits};
 
 /// A command of one log entry.
@@ -104,7 +104,7 @@ pub enum Command {
     /// Deletes the entries in this part of the index of garbage whose records are gone.
     DropStaleEntries(Span),
     /// Removes what a keyspace has kept of erased data.
-    Forget(Vec<Remnant>),
+    Erase(Vec<Remnant>),
 }
 
 impl Command {
@@ -174,7 +174,7 @@ impl Command {
             | Self::Reach(_)
             | Self::NoteTime(_)
             | Self::DropStaleEntries(_)
-            | Self::Forget(_)
+            | Self::Erase(_)
             | Self::Empty { .. } => 0,
         }
     }
@@ -251,7 +251,7 @@ impl ReplicationBatch {
     }
 
     /// Whether one of its records has no trace of its changes. A clear or a dropped table removes versions like that.
-    pub(super) fn is_erased(&self, record: Option<&Record>) -> bool {
+    pub(super) fn left_no_trace(&self, record: Option<&Record>) -> bool {
         let Some(siblings @ Record::Siblings(_)) = record else {
             return record.is_none();
         };

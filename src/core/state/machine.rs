@@ -8,7 +8,7 @@ use crate::model::digest::Tree;
 use crate::model::store::{ColumnFamily, Store, StoreError, save};
 use crate::{KeyspaceKind, Origin, PartitionId, Read, Wall};
 
-use super::forget::forget;
+use super::erase::erase;
 use super::garbage::Sweeper;
 use super::growth::Journal;
 use super::heads::{Converted, RecordWriter};
@@ -228,7 +228,7 @@ impl StateMachine {
                 data.garbage_mut()
                     .drop_stale_entries(page, &coverage, store)?;
             }
-            Command::Forget(remnants) => forget(data, remnants, store)?,
+            Command::Erase(remnants) => erase(data, remnants, store)?,
             Command::Sweep => Sweeper::new(data).sweep(store)?,
             Command::TruncateLog { origin, upto } => data.truncate_log(*origin, *upto, store)?,
             Command::Incarnations(incarnations) => learn_incarnations(data, incarnations, store),

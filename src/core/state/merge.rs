@@ -159,7 +159,7 @@ impl<'a> Merger<'a> {
             }
         }
 
-        // Without these, a torn partition would take an erased member back from a third region.
+        // Without these, a torn partition would take a removed member back from a third region.
         merging.arrival = Arrival::Repair;
         for clear in &page.clears {
             if data_model::merge_record(self.data, clear, true, merging, store)?.has_changed {

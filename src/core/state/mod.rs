@@ -11,10 +11,9 @@ mod command;
 mod contention;
 pub(crate) mod data_model;
 mod elements;
-mod erasure;
+pub mod erase;
 mod estimate;
 mod feed;
-pub mod forget;
 mod garbage;
 pub mod growth;
 mod heads;
@@ -43,6 +42,7 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 mod walk;
+mod wipe;
 mod write;
 mod write_op;
 
@@ -76,7 +76,6 @@ pub(crate) use command::with_clears;
 pub use command::{Command, ReplicationBatch, Reply, Rules};
 pub use contention::{Claim, Collision, CollisionKind};
 pub use elements::Edit;
-pub use erasure::Erasure;
 pub use estimate::{Size, estimate_size};
 pub use feed::{
     CursorQuery, FeedAnswer, FeedCursor, FeedExpiry, FeedPage, FeedPosition, FeedQuery,
@@ -118,6 +117,7 @@ pub use slices::ScannedSlices;
 pub(crate) use staging::needs_of_repair;
 pub use staging::{Inbound, Queue, Staging, StagingLimits, StagingMode, Step};
 pub use survey::TrimSurvey;
+pub use wipe::ReplicaWipe;
 pub use write_op::{Condition, Denied, Etag, IdempotencyKey, Write, WriteOp, Written};
 
 /// The state of a partition, except its records.

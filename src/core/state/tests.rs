@@ -418,11 +418,11 @@ fn a_replica_that_is_being_deleted_or_copied_is_not_damaged() {
         |store: &SlowStore| audit(PARTITION, 1, store, &mut |_| ControlFlow::Continue(()));
     let (chunk, _) = snapshot_chunk(PARTITION, 1, SnapshotCursor::default(), 1_000, store).unwrap();
     let (mut applier, _) = Applier::open(1, &[], &crate::Memory::default()).unwrap();
-    let mut erasure = applier.begin_erasure(PARTITION).unwrap();
-    for (space, name) in erasure.next_rows(store).unwrap() {
+    let mut wipe = applier.begin_wipe(PARTITION).unwrap();
+    for (space, name) in wipe.next_rows(store).unwrap() {
         store.set(space, name, None);
     }
-    assert!(!erasure.is_done());
+    assert!(!wipe.is_done());
     assert_eq!(audited(store), Ok(()));
     let ops = vec![
         StoreOp::Clear(PARTITION),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::replicate::truncation_steps;
-use crate::state::forget::{self, ForgetData, ForgetRequest, Keys, Remnant};
+use crate::state::erase::{self, EraseData, EraseStep, Keys, Remnant};
 use crate::state::purge::{self, Leftovers, PurgeData, PurgeRequest};
 use crate::{Collection, VersionVector};
 
@@ -40,10 +40,10 @@ fn random_write(cluster: &Cluster, person: &str, rng: &mut fastrand::Rng) -> Wri
 }
 
 fn find(cluster: &mut Cluster, id: RegionId, person: &'static str) -> Vec<RecordKey> {
-    let request = ForgetRequest::FindRecords(Keys::Prefix(person.into()), Vec::new());
-    let found = forget::answer(PARTITION, 1, &request, &cluster.region(id).store);
+    let request = EraseStep::FindRecords(Keys::Prefix(person.into()), Vec::new());
+    let found = erase::answer(PARTITION, 1, &request, &cluster.region(id).store);
 
-    let Ok(ForgetData::Records(page)) = found else {
+    let Ok(EraseData::Records(page)) = found else {
         panic!("{found:?}");
     };
     assert_eq!(page.next, None);
@@ -59,7 +59,7 @@ fn erase(cluster: &mut Cluster, id: RegionId) {
         } else if matches!(record.element, Element::Member(_)) {
             WriteOp::Clear(Collection::Set)
         } else if matches!(record.element, Element::Conflict(_)) {
-            cluster.apply(id, &Command::Forget(vec![Remnant::Conflict(record)]));
+            cluster.apply(id, &Command::Erase(vec![Remnant::Conflict(record)]));
             continue;
         } else {
             WriteOp::Clear(Collection::Map)

@@ -180,7 +180,7 @@ impl PartitionPage {
             | Data::Table(_)
             | Data::Growth(_)
             | Data::Purge(_)
-            | Data::Forget(_)
+            | Data::Erase(_)
             | Data::Size(_) => return None,
         })
     }

@@ -31,7 +31,7 @@ const EVENTS_PER_TURN_MAX: usize = 512;
 const READS_PER_TURN_MAX: usize = 64;
 /// How often the view for status and metrics is updated.
 const VIEW_EVERY: Duration = Duration::from_millis(200);
-/// After a growth, its obsolete copy is kept for a while, and then takes time to erase.
+/// After a growth, its obsolete copy is kept for a while, and then takes time to wipe.
 const GROWTH_COPY_GONE_AFTER: Duration = DELETE_AFTER.saturating_mul(2);
 /// A stop waits at most this long for requests in flight.
 const DRAIN_MAX: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
 //! Replaces the rows of a span by sorted tables, past the write buffer, the journal and the memtable. That is how a large replica is
-//! erased, and how it is copied.
+//! wiped, and how it is copied.
 //!
 //! The span must be *frozen*: nothing is written to it, all its rows are in tables, and a newer [marker](crate::database::marker) is in
 //! a table, too. New rows then take the highest sequence number that the family's tables have already.

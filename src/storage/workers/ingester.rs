@@ -24,7 +24,7 @@ impl Worker for IngesterThread {
     const NAME: &str = "sterna-ingest";
     type Request = IngestRequest;
 
-    /// If the store is stopped meanwhile, the copy stays incomplete. The next start erases it.
+    /// If the store is stopped meanwhile, the copy stays incomplete. The next start wipes it.
     fn on_request(&mut self, request: IngestRequest) -> Result<(), Error> {
         let (flow, answer) = match request {
             IngestRequest::Piece(partition, items) => {

@@ -1,4 +1,4 @@
-//! What the workers share that work on whole tables: to [reclaim space](super::reclaim), [purge](super::purge), [erase](super::eraser) and
+//! What the workers share that work on whole tables: to [reclaim space](super::reclaim), [purge](super::purge), [wipe](super::wiper) and
 //! [ingest](super::ingester).
 
 use std::fs;

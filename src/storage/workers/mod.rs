@@ -6,7 +6,6 @@
 mod checkpoint;
 mod cold_tasks;
 mod copies;
-mod eraser;
 mod evaluate;
 mod ingester;
 mod log_thread;
@@ -21,6 +20,7 @@ mod scrub;
 mod stagers;
 mod state;
 mod store;
+mod wiper;
 mod writer;
 
 pub use purge_order::{PurgeStep, SetAside};

@@ -115,7 +115,7 @@ impl Purge<'_> {
         }
 
         self.report(PurgeStep::Logs);
-        let table_drops = self.await_erasures()?;
+        let table_drops = self.await_wipes()?;
         for partition in shared.own_partitions.load_full().iter() {
             self.narrow_bounds(*partition)?;
         }
@@ -145,7 +145,7 @@ impl Purge<'_> {
         }
         shared.archive.sync()?;
 
-        // An erasure may drop the table with a tombstone, and hide the deleted row again with a newer one. That row would have passed
+        // A wipe may drop the table with a tombstone, and hide the deleted row again with a newer one. That row would have passed
         // for a live one, so the next order begins again.
         if shared.counters.table_drops.load(SeqCst) != table_drops {
             tracing::info!("the purge begins again, because a large replica was erased meanwhile");
@@ -158,13 +158,13 @@ impl Purge<'_> {
         Ok(file::replace(&directory, DONE_FILE, &done_mark)?)
     }
 
-    /// Waits until no replica is being erased. Returns how often tables have been dropped until then.
-    fn await_erasures(&self) -> Step<u64> {
+    /// Waits until no replica is being wiped. Returns how often tables have been dropped until then.
+    fn await_wipes(&self) -> Step<u64> {
         let counters = &self.store.shared.counters;
 
         loop {
             let table_drops = counters.table_drops.load(SeqCst);
-            if counters.running_erasures.load(SeqCst) == 0 {
+            if counters.running_wipes.load(SeqCst) == 0 {
                 return Ok(table_drops);
             }
             self.pause(POLL_PAUSE)?;

@@ -46,8 +46,8 @@ pub(super) struct Counters {
     pub(super) expired_keys: AtomicU64,
     /// Tasks that have waited for their rows.
     pub(super) deferred_tasks: AtomicU64,
-    pub(super) running_erasures: AtomicU64,
-    /// How often an erasure has begun to drop tables.
+    pub(super) running_wipes: AtomicU64,
+    /// How often a wipe has begun to drop tables.
     pub(super) table_drops: AtomicU64,
     pub(super) scrub: Mutex<ScrubStats>,
 }

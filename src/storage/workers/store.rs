@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use super::checkpoint::{CheckpointThread, Waiters};
 use super::copies::Copies;
-use super::eraser::EraserThread;
 use super::evaluate::Evaluators;
 use super::ingester::IngesterThread;
 use super::log_thread::{LogRequest, LogThread};
@@ -31,6 +30,7 @@ use super::reclaim::ReclaimThread;
 use super::scrub::ScrubThread;
 use super::stagers::Stagers;
 use super::state::{Counters, ScrubStats, StoreState};
+use super::wiper::WiperThread;
 use super::writer::{WriteRequest, WriterThread};
 use crate::database::{Pins, SnapshotPublisher};
 use crate::disk::{
@@ -169,7 +169,7 @@ impl Store {
         let (done, checkpoint_done) = flume::unbounded();
         let writer = WriterThread {
             queue: Arc::clone(&store.writer),
-            eraser: Queue::default(),
+            wiper: Queue::default(),
             copies: Copies::new(shared.cache),
             held: BTreeMap::new(),
             unpaid_bytes: 0,
@@ -190,7 +190,7 @@ impl Store {
             log: Arc::clone(&store.log),
             shared: Arc::clone(&shared),
         };
-        let eraser = EraserThread {
+        let wiper = WiperThread {
             store: maintenance.clone(),
             large: Vec::new(),
         };
@@ -204,7 +204,7 @@ impl Store {
             identity: files.identity,
             shared: Arc::clone(&shared),
         };
-        threads.start(eraser, &writer.eraser)?;
+        threads.start(wiper, &writer.wiper)?;
         threads.start(ingester, &writer.copies.ingester)?;
         threads.start(checkpoint, &writer.checkpoints)?;
         threads.start(writer, &store.writer)?;
@@ -429,7 +429,7 @@ impl Store {
         self.shared.threads.join();
     }
 
-    /// Closes the queues that the store owns. The writer's end closes those of the stagers, the eraser, the ingester and the checkpoint thread,
+    /// Closes the queues that the store owns. The writer's end closes those of the stagers, the wiper, the ingester and the checkpoint thread,
     /// and the end of the checkpoint thread stops the compactors.
     fn stop_threads(&self) {
         self.shared.threads.stop();

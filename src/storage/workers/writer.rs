@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sterna_core::node::{Applied, Applier, Input, StoreOp};
-use sterna_core::state::Erasure;
+use sterna_core::state::ReplicaWipe;
 use sterna_core::{ColumnFamily, PartitionId, Read as _, Span};
 use tokio::time::Instant;
 
@@ -38,8 +38,8 @@ const CONVERSION_RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) enum WriteRequest {
     Ops(Vec<StoreOp>),
-    /// Delete these rows, which are the next of an erasure.
-    Erase(Erasure, Vec<(ColumnFamily, Vec<u8>)>),
+    /// Delete these rows, which are the next of a wipe.
+    Wipe(ReplicaWipe, Vec<(ColumnFamily, Vec<u8>)>),
     /// The ingester has written a piece of a copy.
     Ingested,
     /// The ingester has finished with this partition.
@@ -58,7 +58,7 @@ pub(super) enum WriteRequest {
     Narrow(PartitionId, Vec<Vec<u8>>, flume::Sender<()>),
 }
 
-/// Applies committed log entries to the write buffer, and begins checkpoints. It owns the queues of the stagers, the eraser, the
+/// Applies committed log entries to the write buffer, and begins checkpoints. It owns the queues of the stagers, the wiper, the
 /// ingester and the checkpoint thread, so these end after it.
 pub(super) struct WriterThread {
     pub(super) queue: Arc<Queue<WriteRequest>>,
@@ -78,9 +78,9 @@ pub(super) struct WriterThread {
     /// The earliest time for the next step of the conversion to head rows.
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
-    pub(super) eraser: Queue<Erasure>,
+    pub(super) wiper: Queue<ReplicaWipe>,
     pub(super) copies: Copies,
-    /// The partitions that wait for the eraser or the ingester, each with the operations that must follow.
+    /// The partitions that wait for the wiper or the ingester, each with the operations that must follow.
     pub(super) held: BTreeMap<PartitionId, Vec<StoreOp>>,
     pub(super) shared: Arc<StoreState>,
 }
@@ -123,9 +123,9 @@ impl WriterThread {
         for request in first.into_iter().chain(queue.take_waiting()) {
             match request {
                 WriteRequest::Ops(ops) => work.extend(ops),
-                WriteRequest::Erase(erasure, rows) => {
-                    // What has waited for the erasure is older than all other work.
-                    work.splice(..0, self.erase(erasure, rows));
+                WriteRequest::Wipe(wipe, rows) => {
+                    // What has waited for the wipe is older than all other work.
+                    work.splice(..0, self.wipe(wipe, rows));
                 }
                 WriteRequest::Ingested => self.copies.on_ingested(),
                 WriteRequest::Resume(partition) => {
@@ -249,8 +249,8 @@ impl WriterThread {
                 Route::Buffer(StoreOp::Clear(_)) => {
                     self.write(std::mem::take(&mut group))?;
                     self.held.insert(partition, Vec::new());
-                    self.shared.counters.running_erasures.fetch_add(1, SeqCst);
-                    self.eraser.send(self.applier.begin_erasure(partition)?);
+                    self.shared.counters.running_wipes.fetch_add(1, SeqCst);
+                    self.wiper.send(self.applier.begin_wipe(partition)?);
                 }
                 Route::Buffer(op) => {
                     syncs.extend(op.sync());
@@ -293,8 +293,8 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Deletes the next rows of an erasure. After the last ones, returns the operations that have waited for it.
-    fn erase(&mut self, erasure: Erasure, rows: Vec<(ColumnFamily, Vec<u8>)>) -> Vec<StoreOp> {
+    /// Deletes the next rows of a wipe. After the last ones, returns the operations that have waited for it.
+    fn wipe(&mut self, wipe: ReplicaWipe, rows: Vec<(ColumnFamily, Vec<u8>)>) -> Vec<StoreOp> {
         let mut batch = Batch::new();
         for (space, name) in rows {
             let changes = batch.entry(space).or_default();
@@ -302,12 +302,12 @@ impl WriterThread {
         }
         self.commit(vec![batch]);
 
-        if erasure.is_done() {
-            self.shared.counters.running_erasures.fetch_sub(1, SeqCst);
-            return self.held.remove(&erasure.partition).unwrap_or_default();
+        if wipe.is_done() {
+            self.shared.counters.running_wipes.fetch_sub(1, SeqCst);
+            return self.held.remove(&wipe.partition).unwrap_or_default();
         }
 
-        self.eraser.send(erasure);
+        self.wiper.send(wipe);
         Vec::new()
     }
 

@@ -270,7 +270,7 @@ impl Layout {
             | Operation::TableRead(index, _)
             | Operation::Growth(index, _)
             | Operation::Purge(index, _)
-            | Operation::Forget(index, _)
+            | Operation::Erase(index, _)
             | Operation::AwaitChanges(index, _)
             | Operation::FeedWithCursor(index, _)
             | Operation::SlotFeed(index, _) => *index,

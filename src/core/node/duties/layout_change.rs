@@ -11,7 +11,7 @@ use crate::node::protocol::{ClockReading, Message};
 use crate::node::replica::Replica;
 use crate::node::services::StepContext;
 use crate::node::store::Applied;
-use crate::state::Erasure;
+use crate::state::ReplicaWipe;
 use crate::{Disk, NO_CLUSTER_VERSION, NodeId, PartitionId, StoreError, Time};
 
 impl Node {
@@ -175,7 +175,8 @@ impl Node {
         let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
 
         for partition in store.partitions() {
-            if !self.replicas.contains_key(&partition) && Erasure::is_needed(partition, store)? {
+            if !self.replicas.contains_key(&partition) && ReplicaWipe::is_needed(partition, store)?
+            {
                 let replica = Replica::deleting(partition, step);
                 self.replicas.insert(partition, replica);
             }

@@ -464,7 +464,7 @@ impl Replica {
                     Operation::TableRead(..)
                         | Operation::Growth(..)
                         | Operation::Purge(..)
-                        | Operation::Forget(..)
+                        | Operation::Erase(..)
                 );
                 if has_session && let Outcome::Read(_, observation) = &mut outcome {
                     // The reader may have seen entries whose result has not come back yet.

@@ -181,7 +181,8 @@ pub enum MissingState {
 pub enum CatchUpStage {
     /// The replica deletes its old data.
     #[default]
-    Erasing,
+    #[serde(rename = "erasing")]
+    Wiping,
     /// It fetches a snapshot.
     Copying,
     /// It fetches and applies log entries.

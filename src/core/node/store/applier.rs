@@ -11,7 +11,7 @@ use crate::request::attempt::AttemptId;
 use crate::state::growth::Journal;
 use crate::state::tables::ShortStream;
 use crate::state::{
-    Erasure, HEAD_BYTES_MAX, Prefetch, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
+    HEAD_BYTES_MAX, Prefetch, ReplicaWipe, Reply, SWEEP_BUDGET, State, StateMachine, SweepProgress,
 };
 use crate::{ArchiveOp, PartitionId, Timestamp, Wall};
 
@@ -298,15 +298,15 @@ impl Applier {
                     }
                 }
                 StoreOp::Clear(partition) => {
-                    let mut erasure = self.begin_erasure(partition)?;
-                    while !erasure.is_done() {
-                        for (space, name) in erasure.next_rows(store)? {
+                    let mut wipe = self.begin_wipe(partition)?;
+                    while !wipe.is_done() {
+                        for (space, name) in wipe.next_rows(store)? {
                             store.set(space, name, None);
                         }
                     }
                 }
                 StoreOp::Install(partition, items) => {
-                    Erasure::note_copy(partition, store);
+                    ReplicaWipe::note_copy(partition, store);
                     for (space, name, value) in items {
                         if let Some(space) = ColumnFamily::of(space) {
                             store.set(space, name.to_vec(), Some(value));
@@ -402,10 +402,10 @@ impl Applier {
         machine.map_or(Ok(()), |it| it.narrow_bounds(keys, store))
     }
 
-    /// Does [`StoreOp::Clear`] in steps. The caller deletes all rows of the erasure before it stages anything else for that partition.
-    pub fn begin_erasure(&mut self, partition: PartitionId) -> Result<Erasure, StoreError> {
+    /// Does [`StoreOp::Clear`] in steps. The caller deletes all rows of the wipe before it stages anything else for that partition.
+    pub fn begin_wipe(&mut self, partition: PartitionId) -> Result<ReplicaWipe, StoreError> {
         self.reopen(partition, &Memory::default())?;
-        Ok(Erasure::new(partition, self.partitions))
+        Ok(ReplicaWipe::new(partition, self.partitions))
     }
 
     /// The last log entry that was applied to a partition.

@@ -209,7 +209,7 @@ fn client(
         Operation::Purge(_, request) => Data::Purge(Box::new(state::purge::answer(
             partition, &request, now, store,
         )?)),
-        Operation::Forget(_, request) => Data::Forget(Box::new(state::forget::answer(
+        Operation::Erase(_, request) => Data::Erase(Box::new(state::erase::answer(
             partition, partitions, &request, store,
         )?)),
         // The leader handles these without the store.

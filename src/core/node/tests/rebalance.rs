@@ -3,7 +3,7 @@
 use sterna_consensus::{HardState, Persist};
 
 use super::*;
-use crate::state::Erasure;
+use crate::state::ReplicaWipe;
 use crate::{Read as _, Store as _};
 
 impl Cluster {
@@ -51,7 +51,7 @@ fn a_partition_moves_to_other_nodes() {
 
 #[test]
 fn a_deletion_goes_on_after_a_restart() {
-    let rows_of = |store: &Memory| Erasure::new(PARTITION, 1).next_rows(store).unwrap();
+    let rows_of = |store: &Memory| ReplicaWipe::new(PARTITION, 1).next_rows(store).unwrap();
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
     cluster.move_to(&[D, E, F]);

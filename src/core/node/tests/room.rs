@@ -3,7 +3,7 @@
 use super::*;
 use crate::KeyspaceKind;
 use crate::growth::{Copier, Step};
-use crate::state::Erasure;
+use crate::state::ReplicaWipe;
 
 const MIB: u64 = 1 << 20;
 const LOW_BYTES: u64 = 1_024 * MIB;
@@ -33,7 +33,7 @@ fn is_deleted(cluster: &Cluster, id: NodeId) -> Option<bool> {
 }
 
 fn has_data(cluster: &Cluster, id: NodeId) -> bool {
-    Erasure::is_needed(PARTITION, &cluster.machines[&id].store).unwrap()
+    ReplicaWipe::is_needed(PARTITION, &cluster.machines[&id].store).unwrap()
 }
 
 fn log_end(cluster: &Cluster, id: NodeId) -> u64 {

@@ -4,7 +4,7 @@ use sterna_consensus::{LogStart, LogWrite, Persist};
 
 use super::*;
 use crate::Read as _;
-use crate::state::Erasure;
+use crate::state::ReplicaWipe;
 
 fn is_snapshot(message: &Message) -> bool {
     matches!(message, Message::Snapshot { .. })
@@ -335,14 +335,14 @@ fn a_snapshot_has_everything_that_commands_read() {
     let first_record = items[..1].to_vec();
     machine.write(vec![StoreOp::Install(PARTITION, items)]);
     // The snapshot equals what this replica has applied from the log, apart from the mark of a copy.
-    Erasure::note_copy(PARTITION, &mut before);
+    ReplicaWipe::note_copy(PARTITION, &mut before);
     assert_eq!(machine.store, before);
     machine.write(vec![StoreOp::Clear(PARTITION)]);
 
     // With that mark, a restart finds half a copy, which has no metadata yet.
-    assert!(!Erasure::is_needed(PARTITION, &machine.store).unwrap());
+    assert!(!ReplicaWipe::is_needed(PARTITION, &machine.store).unwrap());
     machine.write(vec![StoreOp::Install(PARTITION, first_record)]);
-    assert!(Erasure::is_needed(PARTITION, &machine.store).unwrap());
+    assert!(ReplicaWipe::is_needed(PARTITION, &machine.store).unwrap());
 
     machine.write(vec![StoreOp::Clear(PARTITION)]);
     let rest = crate::Span::prefix(&[]);

@@ -4,7 +4,7 @@
 //! *mark* in the region that applies it, with the version vector that a backup must have to undo it. For a minute, it also keeps the
 //! values that have changed in its last seconds, with which an older state suffices.
 //!
-//! The values are stored as a response, so a sweep deletes them. Erasures and purges [delete them at once](forget_values).
+//! The values are stored as a response, so a sweep deletes them. Erasures and purges [delete them at once](erase_values).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -291,7 +291,7 @@ pub(in crate::state) fn find(
 }
 
 /// Deletes all kept values, including those that a growth has copied from the parent.
-pub(in crate::state) fn forget_values(
+pub(in crate::state) fn erase_values(
     data: &mut PartitionData,
     store: &mut impl Store,
 ) -> Result<(), StoreError> {

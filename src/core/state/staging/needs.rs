@@ -20,8 +20,8 @@ pub(super) fn needs_of_page(
     });
 
     for record in records.chain(outlined) {
-        // Nobody can tell which change has erased a record, and merged clears may keep only one of their dots.
-        if page.is_erased(record) || matches!(record, Some(Record::Clear(_))) {
+        // Nobody can tell which change has removed a record, and merged clears may keep only one of their dots.
+        if page.left_no_trace(record) || matches!(record, Some(Record::Clear(_))) {
             return page.sender.applied.clone();
         }
 

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use sterna_core::state::forget::{ForgetData, ForgetRequest, Keys, RecordPage, Remnant};
+use sterna_core::state::erase::{EraseData, EraseStep, Keys, RecordPage, Remnant};
 use sterna_core::state::tables::{ImageCursor, ImagePage};
 use sterna_core::{
     Consistency, Duration, Element, Feature, Operation, Outcome, RecordKey, RegionId, Timestamp,
@@ -198,7 +198,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
                     Sighting::None => {
                         // The check may have relied on the delete or flush of a client, which the other regions must have, too.
                         self.replicate_from(&[self.api.own_region]).await?;
-                        self.forget_last_writes().await?;
+                        self.erase_last_writes().await?;
 
                         cursor.on_pass_done();
                         Ok(Next::Step(99))
@@ -232,7 +232,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
     }
 
     /// Deletes the values that flushes and deleted tables have kept for backups, in all regions of the target's partitions.
-    async fn forget_last_writes(&self) -> Result<(), Error> {
+    async fn erase_last_writes(&self) -> Result<(), Error> {
         let has_bulk_deletions = match self.request.keyspace.merge {
             MergePolicy::Redis | MergePolicy::Tables => true,
             MergePolicy::Lww | MergePolicy::Siblings => false,
@@ -245,10 +245,10 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let partitions = BTreeSet::from_iter(self.searches.iter().map(|(partition, _)| *partition));
         let mut calls = Vec::new();
         for partition in partitions {
-            let forget = |region: &Option<RegionId>| {
-                self.forget(*region, partition, vec![Remnant::LastWrites])
+            let erase = |region: &Option<RegionId>| {
+                self.erase_remnants(*region, partition, vec![Remnant::LastWrites])
             };
-            calls.extend(groups.iter().map(forget));
+            calls.extend(groups.iter().map(erase));
         }
 
         let calls = stream::iter(calls).buffer_unordered(CONCURRENT_WAITS);
@@ -340,7 +340,8 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         written.await?.into_iter().collect::<Result<(), Error>>()?;
 
         let conflicts = conflicts.into_iter().map(Remnant::Conflict);
-        self.forget(None, *partition, conflicts.collect()).await?;
+        self.erase_remnants(None, *partition, conflicts.collect())
+            .await?;
         Ok(page)
     }
 
@@ -369,7 +370,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         let mut pages = Vec::new();
         for (number, from) in searches.next_pages(places.len()) {
             let (region, partition) = *places.get(number).ok_or_else(Error::bad_cursor)?;
-            let find = ForgetRequest::FindImages {
+            let find = EraseStep::FindImages {
                 table: name.clone(),
                 partition_keys: partition_keys.iter().map(|it| it.encode().into()).collect(),
                 from,
@@ -395,26 +396,27 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
         &self,
         region: Option<RegionId>,
         partition: u16,
-        find: ForgetRequest,
+        find: EraseStep,
     ) -> Result<ImagePage, Error> {
-        let ForgetData::Images(page) = self.partitions().ask(region, partition, find).await? else {
+        let EraseData::Images(page) = self.partitions().ask(region, partition, find).await? else {
             return Err(Error::wrong_answer());
         };
 
         let images = page.images.iter().cloned().map(Remnant::Image);
-        self.forget(region, partition, images.collect()).await?;
+        self.erase_remnants(region, partition, images.collect())
+            .await?;
         Ok(page)
     }
 
-    async fn forget(
+    async fn erase_remnants(
         &self,
         region: Option<RegionId>,
         partition: u16,
         remnants: Vec<Remnant>,
     ) -> Result<(), Error> {
         if !remnants.is_empty() {
-            let forget = ForgetRequest::Forget(remnants);
-            self.partitions().ask(region, partition, forget).await?;
+            let erase = EraseStep::Erase(remnants);
+            self.partitions().ask(region, partition, erase).await?;
         }
         Ok(())
     }

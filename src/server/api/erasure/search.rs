@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use sterna_core::state::forget::{ForgetData, ForgetRequest, Keys, RecordPage};
+use sterna_core::state::erase::{EraseData, EraseStep, Keys, RecordPage};
 use sterna_core::{
     Consistency, Data, Element, KeyQuery, Listed, Operation, Outcome, RecordKey, RegionId, Request,
     Token,
@@ -67,8 +67,8 @@ impl<N: NodeHandle> Partitions<'_, N> {
         keys: &Keys,
         at: Option<Vec<u8>>,
     ) -> Result<RecordPage, Error> {
-        let find = ForgetRequest::FindRecords(keys.clone(), at.unwrap_or_default());
-        let ForgetData::Records(page) = self.ask(None, partition, find).await? else {
+        let find = EraseStep::FindRecords(keys.clone(), at.unwrap_or_default());
+        let EraseData::Records(page) = self.ask(None, partition, find).await? else {
             return Err(Error::wrong_answer());
         };
         Ok(page)
@@ -130,11 +130,11 @@ impl<N: NodeHandle> Partitions<'_, N> {
         &self,
         region: Option<RegionId>,
         partition: u16,
-        request: ForgetRequest,
-    ) -> Result<ForgetData, Error> {
-        let operation = Operation::Forget(partition, Box::new(request));
+        request: EraseStep,
+    ) -> Result<EraseData, Error> {
+        let operation = Operation::Erase(partition, Box::new(request));
         let outcome = self.call(region, operation).await;
-        if let Outcome::Read(Data::Forget(data), _) = outcome {
+        if let Outcome::Read(Data::Erase(data), _) = outcome {
             return Ok(*data);
         }
 

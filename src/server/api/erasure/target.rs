@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde_json::json;
 use sterna_core::databases::{DATABASES, client_key, stored_key};
-use sterna_core::state::forget::Keys;
+use sterna_core::state::erase::Keys;
 use sterna_core::tables::{ItemKey, TableRef};
 use sterna_core::{Element, RecordKey};
 use sterna_placement::{Keyspace, MergePolicy};

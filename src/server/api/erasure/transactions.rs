@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use sterna_core::state::forget::Keys;
+use sterna_core::state::erase::Keys;
 use sterna_core::state::purge::{Leftovers, PurgeData, PurgeRequest};
 use sterna_core::{Data, Duration, Operation, Outcome, RegionId};
 use sterna_placement::MergePolicy;

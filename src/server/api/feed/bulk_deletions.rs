@@ -8,8 +8,8 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
 use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Scope, flushes_key, is_flushes_key};
-use sterna_core::state::forget::{
-    self, ForgetData, ForgetRequest, LastValues, LastWritesQuery, MarkChoice,
+use sterna_core::state::erase::{
+    self, EraseData, EraseStep, LastValues, LastWritesQuery, MarkChoice,
 };
 use sterna_core::tables::Definition;
 use sterna_core::{
@@ -158,7 +158,7 @@ impl<N: NodeHandle> Api<N> {
         deletion: &BulkDeletion,
         wants_values: bool,
         request: &RequestContext<'_>,
-    ) -> Result<Vec<Option<forget::LastWrites>>, Error> {
+    ) -> Result<Vec<Option<erase::LastWrites>>, Error> {
         let groups = groups_of(request.keyspace);
         let is_origin = |group: &&Option<RegionId>| {
             group.is_none_or(|it| region_name(&self.topology, it) == deletion.region)
@@ -205,19 +205,19 @@ impl<N: NodeHandle> Api<N> {
         partition: u16,
         query: LastWritesQuery,
         request: &RequestContext<'_>,
-    ) -> Result<Option<forget::LastWrites>, Error> {
-        let find = Box::new(ForgetRequest::FindLastWrites(query));
-        let operation = Operation::Forget(partition, find);
+    ) -> Result<Option<erase::LastWrites>, Error> {
+        let find = Box::new(EraseStep::FindLastWrites(query));
+        let operation = Operation::Erase(partition, find);
         let sent = Request {
             region,
             ..Request::new(request.keyspace.id, operation, Consistency::Regional)
         };
 
         let outcome = self.node.call(sent, request.timeout).await;
-        let Outcome::Read(Data::Forget(data), _) = outcome else {
+        let Outcome::Read(Data::Erase(data), _) = outcome else {
             return Err(self.error(&outcome, request));
         };
-        let ForgetData::LastWrites(found) = *data else {
+        let EraseData::LastWrites(found) = *data else {
             return Err(Error::wrong_answer());
         };
         Ok(found)

@@ -111,7 +111,7 @@ fn progress(view: &CatchUpView, partition: &str) -> String {
 
     let copied = DecimalBytes(view.copied_bytes);
     let state = match (view.stage, view.total_bytes) {
-        (CatchUpStage::Erasing, _) => {
+        (CatchUpStage::Wiping, _) => {
             format!("erases its replica of {partition} before it copies a new one")
         }
         (CatchUpStage::Copying, None) => format!("has copied {copied} of {partition}"),

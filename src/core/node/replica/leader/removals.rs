@@ -3,7 +3,7 @@
 use sterna_consensus::LogIndex;
 
 use crate::replicate::truncation_steps;
-use crate::state::forget::{ForgetRequest, Remnant};
+use crate::state::erase::{EraseStep, Remnant};
 use crate::state::purge::PurgeRequest;
 use crate::{Command, Operation};
 
@@ -24,16 +24,16 @@ impl Leading<'_> {
                 }
                 PurgeRequest::TruncateLogs(changes) => commands = truncation_steps(state, changes),
                 PurgeRequest::DropLastWrites => {
-                    commands.push(Command::Forget(vec![Remnant::LastWrites]));
+                    commands.push(Command::Erase(vec![Remnant::LastWrites]));
                 }
                 PurgeRequest::Survey
                 | PurgeRequest::FindKeptItems(_)
                 | PurgeRequest::FindStaleEntries(_) => {}
             }
-        } else if let Operation::Forget(_, request) = operation
-            && let ForgetRequest::Forget(remnants) = &**request
+        } else if let Operation::Erase(_, request) = operation
+            && let EraseStep::Erase(remnants) = &**request
         {
-            commands.push(Command::Forget(remnants.clone()));
+            commands.push(Command::Erase(remnants.clone()));
         }
 
         commands.iter().try_fold(0, |_, it| self.propose(it))

@@ -94,7 +94,7 @@ pub(in crate::state) fn find_images(
 }
 
 impl Tables<'_> {
-    pub(in crate::state) fn forget_image(
+    pub(in crate::state) fn erase_image(
         &mut self,
         image: &Image,
         store: &mut impl Store,

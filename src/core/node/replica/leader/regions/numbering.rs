@@ -35,7 +35,7 @@ impl Renumbering {
 /// before they have ended.
 fn takes_numbers(command: &Command) -> bool {
     command.is_merge() && !command.is_step()
-        || matches!(command, Command::Sweep | Command::Forget(_))
+        || matches!(command, Command::Sweep | Command::Erase(_))
 }
 
 impl Leading<'_> {

@@ -17,7 +17,7 @@ const ROW_BYTES: u64 = 200;
 
 /// What is left to delete of a replica. Nothing else may write to its partition meanwhile.
 #[derive(Debug)]
-pub struct Erasure {
+pub struct ReplicaWipe {
     /// The partition.
     pub partition: PartitionId,
     left: VecDeque<(ColumnFamily, Span)>,
@@ -27,7 +27,7 @@ pub struct Erasure {
     span_bytes: u64,
 }
 
-impl Erasure {
+impl ReplicaWipe {
     pub(crate) fn new(partition: PartitionId, partitions: u16) -> Self {
         let mut left = VecDeque::from(spans(partition, partitions));
 
@@ -48,7 +48,7 @@ impl Erasure {
         save(store, ColumnFamily::Meta, names::was_copied(partition), &());
     }
 
-    /// Whether a replica has metadata left. That is deleted after the records, so it shows an unfinished erasure.
+    /// Whether a replica has metadata left. That is deleted after the records, so it shows an unfinished wipe.
     pub(crate) fn is_needed(partition: PartitionId, store: &impl Read) -> Result<bool, StoreError> {
         let local = Span::prefix(&names::heads(partition));
         let mut has_row = false;

@@ -51,12 +51,12 @@ pub enum Remnant {
     LastWrites,
 }
 
-/// A request of an erasure.
+/// What an erasure asks of one partition.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum ForgetRequest {
-    /// Searches from a position on, which is empty at first. Gets [`ForgetData::Records`].
+pub enum EraseStep {
+    /// Searches from a position on, which is empty at first. Gets [`EraseData::Records`].
     FindRecords(Keys, Vec<u8>),
-    /// Gets [`ForgetData::Images`].
+    /// Gets [`EraseData::Images`].
     FindImages {
         /// The name of the table.
         table: String,
@@ -65,15 +65,15 @@ pub enum ForgetRequest {
         /// `None` for the first page.
         from: Option<ImageCursor>,
     },
-    /// Applies [`Command::Forget`](crate::Command::Forget). Gets [`ForgetData::Done`].
-    Forget(Vec<Remnant>),
-    /// Reads [`Remnant::LastWrites`] for a backup. Gets [`ForgetData::LastWrites`]. Since cluster version 12.
+    /// Applies [`Command::Erase`](crate::Command::Erase). Gets [`EraseData::Done`].
+    Erase(Vec<Remnant>),
+    /// Reads [`Remnant::LastWrites`] for a backup. Gets [`EraseData::LastWrites`]. Since cluster version 12.
     FindLastWrites(LastWritesQuery),
 }
 
-/// The answer to a [`ForgetRequest`].
+/// The answer to an [`EraseStep`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum ForgetData {
+pub enum EraseData {
     /// A page of the records.
     Records(RecordPage),
     /// A page of the streams.
@@ -97,25 +97,25 @@ pub struct RecordPage {
 pub(crate) fn answer(
     partition: PartitionId,
     partitions: u16,
-    request: &ForgetRequest,
+    request: &EraseStep,
     store: &impl Read,
-) -> Result<ForgetData, StoreError> {
+) -> Result<EraseData, StoreError> {
     match request {
-        ForgetRequest::FindRecords(Keys::LostItems(table, partition_keys), from) => {
-            find_lost_items(partition, table, partition_keys, from, store).map(ForgetData::Records)
+        EraseStep::FindRecords(Keys::LostItems(table, partition_keys), from) => {
+            find_lost_items(partition, table, partition_keys, from, store).map(EraseData::Records)
         }
-        ForgetRequest::FindRecords(keys, from) => {
-            find_records(partition, partitions, keys, from, store).map(ForgetData::Records)
+        EraseStep::FindRecords(keys, from) => {
+            find_records(partition, partitions, keys, from, store).map(EraseData::Records)
         }
-        ForgetRequest::FindImages {
+        EraseStep::FindImages {
             table,
             partition_keys,
             from,
         } => find_images(partition, table, partition_keys, from.as_ref(), store)
-            .map(ForgetData::Images),
-        ForgetRequest::Forget(_) => Ok(ForgetData::Done),
-        ForgetRequest::FindLastWrites(query) => {
-            last_writes::find(partition, query, store).map(ForgetData::LastWrites)
+            .map(EraseData::Images),
+        EraseStep::Erase(_) => Ok(EraseData::Done),
+        EraseStep::FindLastWrites(query) => {
+            last_writes::find(partition, query, store).map(EraseData::LastWrites)
         }
     }
 }
@@ -236,17 +236,17 @@ fn has_data(element: &Element, record: &Record) -> bool {
     !element.is_about_life() && record.marks().next().is_some()
 }
 
-/// Applies [`Command::Forget`](crate::Command::Forget).
-pub(super) fn forget(
+/// Applies [`Command::Erase`](crate::Command::Erase).
+pub(super) fn erase(
     data: &mut PartitionData,
     remnants: &[Remnant],
     store: &mut impl Store,
 ) -> Result<(), StoreError> {
     for remnant in remnants {
         match remnant {
-            Remnant::Conflict(key) => forget_conflict(data, key, store)?,
-            Remnant::Image(image) => Tables::new(data).forget_image(image, store)?,
-            Remnant::LastWrites => last_writes::forget_values(data, store)?,
+            Remnant::Conflict(key) => erase_conflict(data, key, store)?,
+            Remnant::Image(image) => Tables::new(data).erase_image(image, store)?,
+            Remnant::LastWrites => last_writes::erase_values(data, store)?,
         }
     }
     Ok(())
@@ -254,7 +254,7 @@ pub(super) fn forget(
 
 /// Replaces a conflict by one that has expired, and has no value. That is its tombstone: it reaches the other regions as a change of this
 /// one, wins there, and is collected.
-fn forget_conflict(
+fn erase_conflict(
     data: &mut PartitionData,
     key: &RecordKey,
     store: &mut impl Store,

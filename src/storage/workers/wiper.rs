@@ -1,4 +1,4 @@
-//! The thread that erases replicas. It finds the rows of a small span, and the writer deletes them. A large span it
+//! The thread that wipes replicas. It finds the rows of a small span, and the writer deletes them. A large span it
 //! [replaces](Replacement) itself: it drops the tables within it, and adds tombstones for what is left at its edges.
 
 use std::ops::ControlFlow;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use sterna_core::state::Erasure;
+use sterna_core::state::ReplicaWipe;
 use sterna_core::{ColumnFamily, Span};
 
 use super::maintenance::Maintenance;
@@ -17,37 +17,37 @@ use crate::threads::Worker;
 
 /// How often to poll whether the write buffer has room.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
-/// A large span waits until no other erasure has taken a step for this long. The partitions of a dropped keyspace are neighbours, and
+/// A large span waits until no other wipe has taken a step for this long. The partitions of a dropped keyspace are neighbours, and
 /// most tables lie only within several of them together.
 const GATHERING_TIME: Duration = Duration::from_millis(100);
 
-pub(super) struct EraserThread {
+pub(super) struct WiperThread {
     pub(super) store: Maintenance,
-    /// The erasures that have reached a large span, with that span.
-    pub(super) large: Vec<(Erasure, (ColumnFamily, Span))>,
+    /// The wipes that have reached a large span, with that span.
+    pub(super) large: Vec<(ReplicaWipe, (ColumnFamily, Span))>,
 }
 
-impl Worker for EraserThread {
+impl Worker for WiperThread {
     const NAME: &str = "sterna-erase";
-    type Request = Erasure;
+    type Request = ReplicaWipe;
 
-    /// Takes one step of an erasure. If the store is stopped meanwhile, the next start erases the rest.
-    fn on_request(&mut self, mut erasure: Erasure) -> Result<(), Error> {
+    /// Takes one step of a wipe. If the store is stopped meanwhile, the next start wipes the rest.
+    fn on_request(&mut self, mut wipe: ReplicaWipe) -> Result<(), Error> {
         let shared = &self.store.shared;
 
         // This is never the first step. So the writer has deleted the state, and the replica counts as incomplete.
-        if let Some(span) = erasure.large_span(shared.cache.bulk_bytes_min()).cloned() {
-            self.large.push((erasure, span));
+        if let Some(span) = wipe.large_span(shared.cache.bulk_bytes_min()).cloned() {
+            self.large.push((wipe, span));
             return Ok(());
         }
 
-        let rows = erasure.next_rows(&*shared.snapshots.load())?;
-        if !erasure.is_done() && self.is_buffer_half_full() {
+        let rows = wipe.next_rows(&*shared.snapshots.load())?;
+        if !wipe.is_done() && self.is_buffer_half_full() {
             self.store.writer.send(WriteRequest::Checkpoint);
             self.await_next_buffer();
         }
 
-        self.store.writer.send(WriteRequest::Erase(erasure, rows));
+        self.store.writer.send(WriteRequest::Wipe(wipe, rows));
         Ok(())
     }
 
@@ -56,23 +56,23 @@ impl Worker for EraserThread {
     }
 
     fn on_timeout(&mut self) -> Result<(), Error> {
-        let (erasures, spans): (Vec<_>, Vec<_>) = self.large.drain(..).unzip();
-        if self.erase_spans(spans)?.is_break() {
+        let (wipes, spans): (Vec<_>, Vec<_>) = self.large.drain(..).unzip();
+        if self.wipe_spans(spans)?.is_break() {
             return Ok(());
         }
 
-        for mut erasure in erasures {
-            erasure.end_span();
-            let step = WriteRequest::Erase(erasure, Vec::new());
+        for mut wipe in wipes {
+            wipe.end_span();
+            let step = WriteRequest::Wipe(wipe, Vec::new());
             self.store.writer.send(step);
         }
         Ok(())
     }
 }
 
-impl EraserThread {
+impl WiperThread {
     /// Breaks if the store is stopped.
-    fn erase_spans(&self, spans: Vec<(ColumnFamily, Span)>) -> Result<ControlFlow<()>, Error> {
+    fn wipe_spans(&self, spans: Vec<(ColumnFamily, Span)>) -> Result<ControlFlow<()>, Error> {
         if self.store.freeze().is_break() {
             return Ok(ControlFlow::Break(()));
         }
