@@ -42,6 +42,10 @@ pub enum Feature {
     PartialPurges,
     /// The questions by which nodes look after the cluster have a lane of their own. This depends on the version of the connection.
     QuestionLane,
+    /// Self-healing is on, unless the topology file says `out_after_s = 0`.
+    HealingByDefault,
+    /// New keyspaces are placed evenly.
+    EvenByDefault,
 }
 
 impl Feature {
@@ -63,6 +67,8 @@ impl Feature {
             | Self::WatchVectors
             | Self::PartialPurges
             | Self::EncryptedVolumes
+            | Self::HealingByDefault
+            | Self::EvenByDefault
             | Self::QuestionLane => 12,
         }
     }
