@@ -78,6 +78,15 @@ pub(crate) fn wrong_imports_within(package: &str) -> Vec<String> {
             continue;
         }
 
+        // The tests of the placement make their topologies with revisions.
+        if path.starts_with("src/placement/") {
+            if path.ends_with("tests.rs") {
+                continue;
+            }
+            let tests = source.code.find("mod tests {");
+            source.code.truncate(tests.unwrap_or(source.code.len()));
+        }
+
         // `Source` counts modules from `src`.
         source.path = path.replacen(package, "src", 1);
         let module = match source.module() {

@@ -98,6 +98,11 @@ fn the_folders_of_the_node_keep_their_layers() {
 }
 
 #[test]
+fn the_placement_keeps_its_own_layers() {
+    check(&layers::wrong_imports_within("src/placement"));
+}
+
+#[test]
 fn the_storage_keeps_its_own_layers() {
     check(&layers::wrong_imports_within("src/storage"));
 }

@@ -167,10 +167,10 @@ impl<'a> Census<'a> {
         Some(counted.max(self.unheard_for(node)))
     }
 
-    /// For how long no witness has heard a node. This outlasts restarts of the witnesses, as long as one of them has watched all the time.
+    /// For how long no neighbour has heard a node. This outlasts restarts of the neighbours, as long as one of them has watched all the time.
     ///
-    /// A witness that has not heard the node since its own start does not know when the silence began, so it does not shorten it. Any
-    /// other does: one witness with a broken link must not speak for the region.
+    /// A neighbour that has not heard the node since its own start does not know when the silence began, so it does not shorten it. Any
+    /// other does: one neighbour with a broken link must not speak for the region.
     fn unheard_for(&self, node: NodeId) -> Duration {
         let contacts = self.contacts_with(node);
         let exact = contacts.iter().filter(|it| it.was_heard);
@@ -214,13 +214,13 @@ impl<'a> Census<'a> {
         let mut times = Vec::from_iter(self.contacts_with(node).into_iter().filter_map(time));
 
         times.sort_unstable_by(|a, b| b.cmp(a));
-        times.get(self.witnesses(node).count() / 2).copied()
+        times.get(self.neighbours(node).count() / 2).copied()
     }
 
-    /// What the witnesses that have answered say about a node.
+    /// What the neighbours that have answered say about a node.
     fn contacts_with(&self, node: NodeId) -> Vec<&Contact> {
-        let statements = self.witnesses(node).filter_map(|witness| {
-            let mut contacts = self.testimonies.get(&witness)?.contacts.iter();
+        let statements = self.neighbours(node).filter_map(|neighbour| {
+            let mut contacts = self.testimonies.get(&neighbour)?.contacts.iter();
             let (_, contact) = contacts.find(|(about, _)| *about == node)?;
             Some(contact)
         });
@@ -230,7 +230,7 @@ impl<'a> Census<'a> {
     /// The nodes of a node's region whose word counts.
     ///
     /// Those that are out or leaving do not count, or else a region could never lose half of its nodes, even one after the other.
-    fn witnesses(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+    fn neighbours(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let region = self.topology.region_of(node).into_iter();
         let nodes = region.flat_map(|it| &it.nodes);
         nodes.filter(|it| it.weight > 0).map(|it| it.id)

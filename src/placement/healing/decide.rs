@@ -10,9 +10,9 @@ use sterna_core::node::{Layout, METADATA};
 use sterna_core::{Duration, NodeId, RegionId};
 
 use super::census::placed_groups;
-use super::records::first_probation;
-use super::spread::keeps_spread;
 use super::{Census, Group, GroupId};
+use crate::assignment::spread::keeps_spread;
+use crate::revision::records::first_probation;
 use crate::{NodeDescriptor, Region};
 
 /// After its copies, a node must have this multiple of `disk_low_bytes` left. Below that, operators get a warning about its disk.
@@ -54,7 +54,7 @@ impl Step {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Obstacle {
     /// No majority of its region says that it is down.
-    NoWitnesses,
+    NoNeighbours,
     /// Without it, partitions would have fewer replicas, or these would be in fewer zones.
     NoSubstitute,
     /// The topology has no `out_after_s`.
@@ -124,7 +124,7 @@ impl Census<'_> {
         region: &Region,
         now_ms: u64,
     ) -> Result<Step, Obstacle> {
-        let down_for = self.down_for(node.id).ok_or(Obstacle::NoWitnesses)?;
+        let down_for = self.down_for(node.id).ok_or(Obstacle::NoNeighbours)?;
         if !self.has_substitutes(node, region) {
             return Err(Obstacle::NoSubstitute);
         }

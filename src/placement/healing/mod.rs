@@ -8,17 +8,16 @@ mod census;
 mod decide;
 mod met_regions;
 mod observer;
-mod records;
-mod spread;
+mod step;
 mod stop;
 mod stop_queue;
 #[cfg(test)]
 mod tests;
 
+pub use crate::revision::records::{HEALING_AUTHOR, HOLD_MAX, NodeRecord};
 pub use census::{Census, Group, GroupId};
 pub use decide::{Obstacle, Step};
 pub use met_regions::{FileIdentity, MetRegions, NOTE_EVERY};
 pub use observer::{Contact, OBSERVE_EVERY, Observer, Testimony};
-pub use records::{HEALING_AUTHOR, HOLD_MAX, NodeRecord};
 pub use stop::Need;
 pub use stop_queue::{RESERVED_FOR, StopQueue, StopTickets, StopVerdict};

@@ -9,8 +9,8 @@ use sterna_core::node::{GroupView, View};
 use sterna_core::{Duration, NodeId, PartitionId, RegionId, Time};
 
 use super::StopTickets;
-use super::records::first_probation;
 use crate::Topology;
+use crate::revision::records::first_probation;
 
 /// The time between two calls of [`Observer::observe`].
 pub const OBSERVE_EVERY: Duration = Duration::from_millis(500);

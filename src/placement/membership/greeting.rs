@@ -7,8 +7,8 @@ use sterna_core::{CLUSTER_VERSION_MIN, NodeId};
 
 use super::lineage::Lineage;
 use super::twins::Announcement;
-use crate::addresses::Addresses;
-use crate::ancestry::Ancestry;
+use crate::revision::addresses::Addresses;
+use crate::revision::ancestry::Ancestry;
 
 /// What a node says about itself on each connection: first of all, and again whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

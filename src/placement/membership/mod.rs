@@ -18,7 +18,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sterna_core::{Duration, KeyspaceId, NodeId};
 
-use crate::ancestry::Ancestry;
+use crate::revision::ancestry::Ancestry;
 use crate::{Region, Revision, Topology};
 use greeting::Relation;
 use joining::Joining;

@@ -13,7 +13,7 @@ use super::{
     ClusterId, Greeting, Hold, Lineage, Member, Membership, MembershipConfig, StoredMembership,
     Verdict,
 };
-use crate::ancestry::Ancestry;
+use crate::revision::ancestry::Ancestry;
 use crate::tests::at;
 use crate::{ChangeEntry, KeyspaceChange, KeyspaceOptions, Revision, Topology};
 

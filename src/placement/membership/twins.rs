@@ -1,4 +1,4 @@
-//! Keeps a machine out whose place another one has taken; see [`crate::announcements`].
+//! Keeps a machine out whose place another one has taken; see [`crate::revision::announcements`].
 //!
 //! Both ends of a connection find that from their first greetings. So a twin opens no lane, and cannot displace the node.
 
@@ -10,7 +10,7 @@ use sterna_core::NodeId;
 
 use super::greeting::Relation;
 use super::{Greeting, Membership, Peer};
-use crate::addresses::Addresses;
+use crate::revision::addresses::Addresses;
 
 /// When a node has last announced its addresses, and where it is now.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

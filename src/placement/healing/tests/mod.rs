@@ -222,7 +222,7 @@ fn only_a_majority_of_its_own_region_can_put_a_node_out() {
         })
     };
     assert_eq!(without(&["b1"]), Some(Ok(Step::PutOut(id("a1")))));
-    assert_eq!(without(&["b1", "c1"]), Some(Err(Obstacle::NoWitnesses)));
+    assert_eq!(without(&["b1", "c1"]), Some(Err(Obstacle::NoNeighbours)));
 
     let cut = |all: &mut BTreeMap<NodeId, Testimony>| {
         all.retain(|it, _| !SIX.iter().any(|name| id(name) == *it));

@@ -69,7 +69,7 @@ fn describe(
     };
 
     match obstacle {
-        Obstacle::NoWitnesses => {
+        Obstacle::NoNeighbours => {
             format!("{stays}, because no majority of its region reports that it is down.")
         }
         Obstacle::NoSubstitute => format!(

@@ -20,7 +20,7 @@ pub(crate) const MUTANTS: Mutants = Mutants {
         ),
         rule(
             "a region that leaves a strong keyspace can hand over",
-            "../../placement/confinement.rs",
+            "../../placement/file/confinement.rs",
             ".chain(&self.vacating)",
             ".chain(self.vacating.iter().take(0))",
         ),

@@ -245,7 +245,7 @@ impl Cluster {
                     | Obstacle::Probation(_)
                     | Obstacle::NoSpare(_)
                     // Nodes that are being added, and do not run, can be half of a region. A new keyspace may wait for them, too.
-                    | Obstacle::NoWitnesses))
+                    | Obstacle::NoNeighbours))
             );
             let is_unfounded = |id: &GroupId| !self.checks.groups.contains_key(id);
             if !is_final

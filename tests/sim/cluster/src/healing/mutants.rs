@@ -38,13 +38,13 @@ pub(crate) const MUTANTS: Mutants = Mutants {
         ),
         rule(
             "a node that keeps failing waits longer",
-            "healing/records.rs",
+            "revision/records.rs",
             "first_probation(out_after).saturating_mul(factor)",
             "first_probation(out_after)",
         ),
         rule(
             "a change of the topology takes in the nodes that it needs",
-            "healing/records.rs",
+            "revision/records.rs",
             "if !keeps_spread(self, region, &spared) {",
             "if false {",
         ),
