@@ -160,7 +160,7 @@ impl PeerCheck<'_> {
     ) -> Vec<Finding> {
         let mut all: Vec<_> = self.peers.iter().zip(probes.values()).collect();
         all.sort_by_key(|&((_, peer), _)| (peer.is_remote, &peer.name));
-        let witness = |name: &String| {
+        let third_node = |name: &String| {
             let found = all.iter().find(|(_, probe)| {
                 matches!(&probe.reply, Reply::Status(status, _) if status.connected.contains(name))
             });
@@ -174,7 +174,7 @@ impl PeerCheck<'_> {
                 traffic: traffic(inbound, *node, probe),
                 is_standing_in: self.is_standing_in,
                 is_split: split.is_some(),
-                witness: witness(&peer.name),
+                third_node: third_node(&peer.name),
                 max_offset: self.max_offset,
             };
             diagnosis.findings()

@@ -31,7 +31,7 @@ pub(super) struct Diagnosis<'a> {
     /// The local node has met another cluster, which is a finding of its own.
     pub(super) is_split: bool,
     /// A third node that is connected to the peer.
-    pub(super) witness: Option<&'a str>,
+    pub(super) third_node: Option<&'a str>,
     pub(super) max_offset: Duration,
 }
 
@@ -163,7 +163,7 @@ impl Diagnosis<'_> {
         let open =
             format!("open {address} for UDP from {local}, and let packets of 1280 bytes pass");
         let start = "start the node there, or `sterna doctor` at the same time as here";
-        let text = match (self.traffic, self.witness, self.probe.tcp) {
+        let text = match (self.traffic, self.third_node, self.probe.tcp) {
             (InboundTraffic::Connection, ..) => {
                 let text = format!(
                     "it can connect to {local}, but not the other way round. That is enough, but nodes reconnect sooner if you {open}"
@@ -173,8 +173,8 @@ impl Diagnosis<'_> {
             (InboundTraffic::Packets, ..) => format!(
                 "UDP is blocked in one direction: its packets arrive here, but those from {local} to {name} are lost; {open}"
             ),
-            (InboundTraffic::Nothing, Some(witness), _) => format!(
-                "it runs, as {witness} is connected to it, but no UDP from it arrives here: open the `peer` ports of {local} and \
+            (InboundTraffic::Nothing, Some(third_node), _) => format!(
+                "it runs, as {third_node} is connected to it, but no UDP from it arrives here: open the `peer` ports of {local} and \
                  {name} for UDP, in both directions"
             ),
             (InboundTraffic::Nothing, None, Tcp::Open) => format!(
@@ -221,7 +221,7 @@ mod tests {
             traffic,
             is_standing_in: true,
             is_split: false,
-            witness: None,
+            third_node: None,
             max_offset: Duration::from_millis(500),
         };
         let findings = diagnosis.findings();

@@ -752,10 +752,10 @@ fn each_twin_is_named_once() {
         }
     });
 
-    let witnesses = ["us-east-1, us-east-2", "us-east-2", "us-east-3"];
+    let reporters = ["us-east-1, us-east-2", "us-east-2", "us-east-3"];
     let finding =
         |it| format!("Warning node_twin: A replaced machine has started, according to {it}.");
-    assert_eq!(found, witnesses.map(finding));
+    assert_eq!(found, reporters.map(finding));
 }
 
 #[test]
