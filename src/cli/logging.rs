@@ -180,7 +180,7 @@ mod tests {
 
         assert!(filter.would_enable("sterna_net::dial", &Level::DEBUG));
         assert!(!filter.would_enable("sterna_net::accept", &Level::DEBUG));
-        assert!(filter.would_enable("sterna_backup::create", &Level::INFO));
+        assert!(filter.would_enable("sterna_backup::save", &Level::INFO));
         assert!(!filter.would_enable("quinn", &Level::INFO));
     }
 

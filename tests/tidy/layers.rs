@@ -73,6 +73,11 @@ pub(crate) fn wrong_imports_within(package: &str) -> Vec<String> {
             continue;
         }
 
+        // These files test whole commands.
+        if path.starts_with("src/backup/tests/") {
+            continue;
+        }
+
         // These files test the storage as a whole.
         if path.starts_with("src/storage/") && path.ends_with("tests.rs") {
             continue;

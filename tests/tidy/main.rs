@@ -112,6 +112,16 @@ fn the_files_of_the_storage_do_not_import_each_other_in_a_circle() {
     assert_eq!(circles::find("src/storage"), BTreeSet::new());
 }
 
+#[test]
+fn the_backups_keep_their_own_layers() {
+    check(&layers::wrong_imports_within("src/backup"));
+}
+
+#[test]
+fn the_files_of_the_backups_do_not_import_each_other_in_a_circle() {
+    assert_eq!(circles::find("src/backup"), BTreeSet::new());
+}
+
 /// Any other thread would not mark the store when it panics, and closing would not wait for it.
 #[test]
 fn the_storage_starts_its_threads_in_one_place() {

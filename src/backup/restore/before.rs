@@ -8,12 +8,15 @@ use sterna_wire::Utc;
 use sterna_wire::feed::DeletionScope;
 
 use super::RestoreArgs;
+use super::comparisons::Comparisons;
 use super::point::{self, RestorePoint};
-use crate::catalog::{Manifest, time_of};
-use crate::deletions::{Deletion, Sighting};
-use crate::last_writes::{Comparisons, Verdict};
-use crate::reader::Reader;
-use crate::selection::Selection;
+use super::selection::Selection;
+use crate::catalog::deletions::Deletion;
+use crate::format::comparison::Verdict;
+use crate::format::manifest::Manifest;
+use crate::format::reader::Reader;
+use crate::format::sighting::Sighting;
+use crate::format::time::time_of;
 
 /// Parses the value of `--before`. The error is advice for the user.
 pub(super) fn parse(text: &str) -> Result<Wall, String> {

@@ -15,13 +15,13 @@ use sterna_transfer::sender::{Sender, restore_path};
 use sterna_wire::json::{KeyspaceEntry, Limits, Status};
 
 use super::erased::Erased;
+use super::selection::Selection;
 use super::target::Target;
 use super::{Job, RestoreArgs, tables};
-use crate::catalog::{Manifest, chain, check_records};
-use crate::description::{file_entry, is_confined, regions};
-use crate::reader::Reader;
-use crate::selection::Selection;
-use crate::summary::Summary;
+use crate::catalog::summary::Summary;
+use crate::format::description::{file_entry, is_confined, regions};
+use crate::format::manifest::{Manifest, chain};
+use crate::format::reader::{Reader, check_records};
 
 /// Requests that are sent at the same time.
 const CONCURRENCY: u16 = 64;

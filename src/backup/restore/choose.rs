@@ -11,13 +11,14 @@ use sterna_wire::Utc;
 
 use super::RestoreArgs;
 use super::point::RestorePoint;
-use crate::catalog::{Catalog, Manifest, ends, recorded_losses, time_in_name, unreadable_newest};
-use crate::clusters;
-use crate::reader::Reader;
-use crate::segment::PRECISION_MICROS;
-use crate::selection::Selection;
+use super::selection::Selection;
+use crate::catalog::timeline::{self, Query};
+use crate::catalog::{Catalog, clusters, ends, recorded_losses, unreadable_newest};
+use crate::format::manifest::Manifest;
+use crate::format::reader::Reader;
+use crate::format::time::PRECISION_MICROS;
 use crate::store::Store;
-use crate::timeline::{self, Query};
+use crate::store::names::time_in_name;
 
 const YEAR_MICROS: u64 = 366 * 24 * 3_600 * 1_000_000;
 

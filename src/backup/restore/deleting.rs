@@ -9,9 +9,9 @@ use sterna_command::options::DEFAULT_KEYSPACE;
 use sterna_command::{CommandError, Result, clock};
 
 use super::{Job, RestoreArgs, tables};
-use crate::catalog::{Manifest, records};
-use crate::reader::Reader;
-use crate::summary::Summary;
+use crate::catalog::summary::Summary;
+use crate::format::manifest::Manifest;
+use crate::format::reader::{Reader, records};
 
 impl RestoreArgs {
     /// Fails if the backup has none of the keys that the user has named, or lacks one of the selected tables.

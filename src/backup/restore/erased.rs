@@ -11,12 +11,12 @@ use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::erasure::{ErasedNames, Erasure};
 use sterna_wire::json::Status;
 
+use super::selection::Selection;
 use super::{Job, RestoreArgs};
-use crate::catalog::{Manifest, records};
-use crate::description::Description;
-use crate::erasures::{ErasureFile, FOLDER, Listing, Poller, Watermarks};
-use crate::reader::Reader;
-use crate::selection::Selection;
+use crate::format::description::Description;
+use crate::format::erasures::{ErasureFile, FOLDER, Listing, Poller, Watermarks};
+use crate::format::manifest::Manifest;
+use crate::format::reader::{Reader, records};
 use crate::store::Store;
 
 /// The erasures of the backups' path, and of the cluster that gets the data.

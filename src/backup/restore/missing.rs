@@ -25,9 +25,9 @@ use sterna_wire::json::ErrorDetails;
 
 use super::Job;
 use super::write::print_erased;
-use crate::encryption::{Encrypting, Identities, Recipients};
-use crate::reader::Reader;
-use crate::summary::Summary;
+use crate::catalog::summary::Summary;
+use crate::format::encryption::{Encrypting, Identities, Recipients};
+use crate::format::reader::Reader;
 
 /// About how much of a backup is in memory at a time.
 const PILE_BYTES: usize = 128 << 20;

@@ -5,6 +5,7 @@
 mod before;
 mod check;
 mod choose;
+mod comparisons;
 mod deleting;
 mod erased;
 mod fill;
@@ -12,6 +13,7 @@ mod missing;
 mod point;
 mod rebuild;
 mod revocations;
+pub(crate) mod selection;
 mod tables;
 mod target;
 mod tokens;
@@ -33,18 +35,20 @@ use sterna_transfer::sender::Sender;
 use sterna_wire::json::Status;
 use tokio::time::Instant;
 
-use crate::catalog::{Catalog, Keyspace, load};
-use crate::deletions::{self, Deletion};
-use crate::description::{Description, is_confined};
-use crate::encryption::IdentityArgs;
-use crate::last_writes::{Comparisons, Verdict};
-use crate::reader::Reader;
-use crate::selection::{Selection, SelectionArgs};
+use crate::catalog::deletions::{self, Deletion};
+use crate::catalog::left_out::print_left_out;
+use crate::catalog::{Catalog, add_missed_ids, load, timeline};
+use crate::format::comparison::Verdict;
+use crate::format::description::{Description, is_confined};
+use crate::format::encryption::IdentityArgs;
+use crate::format::manifest::Keyspace;
+use crate::format::reader::Reader;
 use crate::store::open;
-use crate::{clusters, confined, timeline};
+use comparisons::Comparisons;
 use erased::{AllErasures, Erased};
 use point::RestorePoint;
 use rebuild::{Rebuild, region_pair};
+use selection::{Selection, SelectionArgs};
 use target::Target;
 
 /// How many errors the report names.
@@ -213,7 +217,7 @@ impl RestoreArgs {
         }
         let (status, mut own) = Description::fetch(&client).await?;
         let (mut catalog, start) = (load(reader, notes)?, Instant::now());
-        clusters::add_missed_ids(&mut catalog.backups, Some(&mut own));
+        add_missed_ids(&mut catalog.backups, Some(&mut own));
         self.choose_cluster(&mut catalog, own.cluster_id.as_deref(), notes)?;
 
         let deletions = deletions::undoable(&catalog.backups);
@@ -396,7 +400,7 @@ impl RestoreArgs {
         }
         let has_all_keyspaces = self.only_keyspace(&keys).is_some() || backup.left_out.is_empty();
         if !has_all_keyspaces {
-            confined::print_left_out(backup, out)?;
+            print_left_out(backup, out)?;
         }
         for reason in errors.iter().take(PRINTED_MAX) {
             writeln!(out, "  not restored: {reason}")?;

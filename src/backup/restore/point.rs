@@ -6,7 +6,7 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use sterna_core::Wall;
 
-use crate::catalog::{is_name, time_in_name};
+use crate::store::names::{is_name, time_in_name};
 
 /// The usual forms besides ISO 8601. A time without an offset is in UTC.
 const FORMS: [&str; 17] = [

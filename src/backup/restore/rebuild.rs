@@ -18,7 +18,7 @@ use sterna_wire::json::Status;
 use tokio::time::{Instant, sleep};
 
 use super::target::Target;
-use crate::description::{CONFINED, file_entry, is_confined, regions};
+use crate::format::description::{CONFINED, file_entry, is_confined, regions};
 
 /// To get other values of these, a keyspace is dropped and created again.
 const FIXED: [&str; 4] = ["merge", "strong", "partitions", "regions"];

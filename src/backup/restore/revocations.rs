@@ -11,9 +11,9 @@ use sterna_command::Result;
 use sterna_command::backoff::repeat_if_failed;
 
 use super::tokens::newest_with;
-use crate::catalog::Manifest;
-use crate::description::REVOCATIONS_PATH;
-use crate::reader::Reader;
+use crate::format::description::REVOCATIONS_PATH;
+use crate::format::manifest::Manifest;
+use crate::format::reader::Reader;
 
 /// The response to a revocation.
 #[derive(Deserialize)]

@@ -10,8 +10,8 @@ use sterna_command::{CommandError, Result};
 use sterna_tables::Description;
 use sterna_wire::change_record::{NewestTable, NewestTables};
 
+use super::selection::Selection;
 use super::target::Target;
-use crate::selection::Selection;
 
 /// Calls that are made at the same time. Each may take a round trip to another region.
 const CONCURRENT_CALLS: usize = 32;

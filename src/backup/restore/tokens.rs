@@ -11,9 +11,9 @@ use sterna_command::backoff::repeat_if_failed;
 use sterna_placement::AccessToken;
 use sterna_wire::json::Status;
 
-use crate::catalog::Manifest;
-use crate::description::{Description, tokens};
-use crate::reader::Reader;
+use crate::format::description::{Description, tokens};
+use crate::format::manifest::Manifest;
+use crate::format::reader::Reader;
 
 /// The newest tokens in the history of a cluster. Those of an earlier time would include revoked ones.
 pub(super) fn newest(

@@ -19,11 +19,10 @@ use sterna_wire::Blob;
 use sterna_wire::change_record::{Change, ChangeRecord, Content, Deletion};
 
 use super::fill::Fills;
+use super::selection::Selection;
 use super::{Job, RestoreArgs, tables};
-use crate::catalog::records;
-use crate::reader::Reader;
-use crate::selection::Selection;
-use crate::summary::Summary;
+use crate::catalog::summary::Summary;
+use crate::format::reader::{Reader, records};
 
 /// The records of a keyspace that were sent.
 #[derive(Default)]

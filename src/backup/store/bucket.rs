@@ -22,8 +22,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
 use super::connect::{Objects, Profile, connect};
+use super::names::MANIFEST;
 use super::{ARCHIVED, NewFile, Store, UNAVAILABLE};
-use crate::catalog::MANIFEST;
 
 /// The prefix of the empty objects that mark a folder as unfinished.
 const CLAIM: &str = ".claim";

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use sterna_command::{CommandError, Result};
 
+use super::names::is_name;
 use super::{NewFile, Store};
-use crate::catalog::is_name;
 
 const UNFINISHED: &str = ".unfinished";
 /// Bytes of a file, after which the next one begins.

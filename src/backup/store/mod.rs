@@ -5,6 +5,7 @@ mod bucket;
 #[cfg(feature = "object-storage")]
 mod connect;
 mod directory;
+pub(crate) mod names;
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};

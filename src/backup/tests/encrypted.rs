@@ -9,8 +9,9 @@ use sterna_test_fake::{LINES, assert_contains};
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
 
 use super::{Setup, edit_manifest, exit, files, folders};
-use crate::catalog::{MANIFEST, Manifest};
-use crate::recorder::now;
+use crate::format::manifest::Manifest;
+use crate::format::time::now;
+use crate::store::names::MANIFEST;
 
 /// Public and secret keys that `age-keygen` has made for these tests.
 pub(crate) const ANN: (&str, &str) = (

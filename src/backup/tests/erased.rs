@@ -7,7 +7,7 @@ use sterna_test_fake::assert_contains;
 use sterna_wire::erasure::{Erasure, Name};
 
 use super::{Setup, cluster, edit_manifest, encrypted, exit, files, folders};
-use crate::recorder::now;
+use crate::format::time::now;
 
 const LEFT_OUT: &str = "  1 lines left out, because they were erased\n";
 

@@ -23,11 +23,13 @@ use sterna_wire::Utc;
 use sterna_wire::feed::{BulkDeletion, DeletionScope};
 use tokio::net::TcpListener;
 
-use super::ago;
-use super::catalog::{MANIFEST, Manifest, SUMS, sum, sums_text, time_of};
-use super::encryption::Recipients;
-use super::segment::{Header, Track, compress};
-use super::selection::Selection;
+use crate::format::encryption::Recipients;
+use crate::format::files::{SUMS, sum, sums_text};
+use crate::format::manifest::Manifest;
+use crate::format::segment::{Header, Track, compress};
+use crate::format::time::{ago, time_of};
+use crate::restore::selection::Selection;
+use crate::store::names::MANIFEST;
 
 pub(crate) type Setup = sterna_test_fake::Setup<Command>;
 
@@ -57,7 +59,7 @@ fn folders(setup: &Setup) -> Vec<PathBuf> {
     let entries = fs::read_dir(setup.dir.path().join("backups")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let mut folders: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    folders.retain(|path| !path.ends_with(crate::erasures::FOLDER));
+    folders.retain(|path| !path.ends_with(crate::format::erasures::FOLDER));
     folders.sort();
     folders
 }
@@ -148,7 +150,7 @@ async fn old_names_in_a_backup_are_read_as_todays() {
     assert!(!printed.contains("silence_max_ms"), "{printed}");
 
     let store = crate::store::open(&setup.dir.path().join("backups")).unwrap();
-    let reader = crate::reader::Reader::without_secret(&*store);
+    let reader = crate::format::reader::Reader::without_secret(&*store);
     let name = folder.file_name().unwrap().to_str().unwrap();
     let manifest = Manifest::read(reader, name).unwrap();
     for keyspace in ["default", "carts"] {

@@ -6,7 +6,7 @@ use sterna_command::Exit;
 use sterna_test_fake::assert_contains;
 
 use super::{Setup, backed_up, exit, folders};
-use crate::catalog::MANIFEST;
+use crate::store::names::MANIFEST;
 
 #[tokio::test]
 async fn prune_fails_in_a_path_without_backups() {
