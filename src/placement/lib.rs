@@ -20,6 +20,7 @@ pub use assignment::strong::RegionLoss;
 pub use file::defaults::KeyspaceDefaults;
 pub use file::limits::{Acts, LIMITS, Limit};
 pub use file::location::{Location, usual_location};
+pub use file::new_options::NewOption;
 pub use file::topology::{
     ALL_REGIONS, Keyspace, Link, LinkShape, Listen, MergePolicy, NodeDescriptor, Region, Topology,
     TopologyError,

@@ -323,6 +323,9 @@ pub struct TopologyState<History> {
     /// The nodes that are out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub out: Vec<String>,
+    /// The ids of the keyspaces that keep the placement which they had below cluster version 12.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub uneven: BTreeSet<u32>,
     /// The last fully applied topology, while the current change is incomplete.
     pub last_complete: Option<String>,
     /// For each region, how many partitions hold up the present change.

@@ -4,7 +4,7 @@ region: us-east
 topology: ""
 # The secret with ca.pem, and NODE.pem and NODE.key for each node of the region.
 certsSecret: sterna-certs
-# The time after which a dead node's replicas are replaced, such as 10m, if `topology` has no `out_after_s`. It needs cluster version 11.
+# The time after which a dead node's replicas are replaced, if `topology` has no `out_after_s`. The default is 10m, and 0s means never.
 # A running cluster takes it only from `sterna topology apply`: see "Restarts" in the README.
 outAfter: ""
 

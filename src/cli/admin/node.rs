@@ -17,14 +17,10 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What `sterna status` and `sterna node list` say about a topology without `out_after_s`.
-pub(super) const HEALING_IS_OFF: &str = "self-healing is off: to have dead nodes replaced, add `out_after_s = \"10m\"` at the top of the \
-                                         topology file, and apply it";
-
 /// See which nodes are down, ask whether one may stop, or hold one in place.
 ///
-/// A node is down while its region does not hear it. After `out_after_s` of the topology file it is out: other nodes get its
-/// replicas. When it returns, it comes back in by itself. See docs/healing.md.
+/// A node is down while its region does not hear it. After ten minutes, or `out_after_s` of the topology file, it is out: other nodes
+/// get its replicas. When it returns, it comes back in by itself. See docs/healing.md.
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:
   sterna node list
@@ -285,7 +281,7 @@ fn print_list(out: &mut dyn Write, list: &NodeList) -> Result<()> {
             "a node goes out when it has been down for {}",
             HumanDuration(wait)
         )?,
-        None => writeln!(out, "{HEALING_IS_OFF}")?,
+        None => writeln!(out, "self-healing is off, so no node goes out")?,
     }
     Ok(())
 }

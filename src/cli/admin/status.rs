@@ -16,7 +16,7 @@ use sterna_server::console::{NodeHealth, RedisActivity};
 use sterna_wire::json::{KeyspaceEntry, Regions, Replication, Status};
 use sterna_wire::status::FullStatus;
 
-use super::node::{HEALING_IS_OFF, outlook_line};
+use super::node::outlook_line;
 use super::replication::{self, Link};
 use super::upgrade::reminder;
 use super::verify::{RESPONSE_TIMEOUT, replicas_wanted};
@@ -68,7 +68,6 @@ struct Overview {
     regions: Vec<RegionActivity>,
     #[serde(default)]
     links: Vec<Link>,
-    out_after_s: Option<u64>,
     /// Why the overview is missing.
     #[serde(skip)]
     problem: Option<String>,
@@ -210,16 +209,11 @@ impl Overview {
         }
     }
 
-    /// What the cluster does about the nodes that are down or out, and how to let it if it may not.
+    /// What the cluster does about the nodes that are down or out.
     fn healing_lines(&self) -> Vec<String> {
         let nodes = self.regions.iter().flat_map(|region| &region.nodes);
-        let known = Vec::from_iter(nodes.filter_map(|node| node.health.as_ref()));
-
-        let mut lines = Vec::from_iter(known.iter().copied().filter_map(outlook_line));
-        if lines.is_empty() && !known.is_empty() && self.out_after_s.is_none() {
-            lines.push(HEALING_IS_OFF.to_owned());
-        }
-        lines
+        let known = nodes.filter_map(|node| node.health.as_ref());
+        known.filter_map(outlook_line).collect()
     }
 
     /// The findings that the status of one node does not show.

@@ -78,9 +78,9 @@ struct RegionSpans {
 pub(super) fn head(cluster: &str, partitions: u16) -> String {
     format!(
         "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
-         cluster = {}\npartitions = {partitions}\neven_placement = true\n\
-         # After this time, the replicas of a dead node are replaced, if it has a spare: see docs/healing.md.\n\
-         out_after_s = \"10m\"\n{KEYSPACES}",
+         cluster = {}\npartitions = {partitions}\n\
+         # After this time, a spare node gets the replicas of a dead one. 0 turns that off: see docs/healing.md.\n\
+         # out_after_s = \"10m\"\n{KEYSPACES}",
         Value::from(cluster)
     )
 }

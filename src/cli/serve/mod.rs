@@ -397,10 +397,10 @@ fn open_revision(
     };
 
     if revision.epoch == 0 {
-        if topology.encrypted_volumes != revision.topology()?.encrypted_volumes {
+        for option in topology.options_beyond(revision.cluster_version) {
             writeln!(
                 out,
-                "nodes of the previous release cannot read `encrypted_volumes`, so it has no effect yet: apply {} after `sterna upgrade finish`",
+                "nodes of the previous release cannot read `{option}`, so it has no effect yet: apply {} after `sterna upgrade finish`",
                 file.display()
             )?;
         }

@@ -59,7 +59,9 @@ impl Plan {
         file: &Path,
         text: &str,
     ) -> Result<Self> {
-        let before = parse_stored(&now.text)?.at_version(now.cluster_version);
+        let with_defaults =
+            |it: Topology| it.at_version(now.cluster_version).with_uneven(&now.uneven);
+        let before = with_defaults(parse_stored(&now.text)?);
         let status = client.status().await?;
         let peers = status.peers.iter().filter(|peer| peer.up);
         let working: BTreeSet<NodeId> = peers
@@ -73,7 +75,7 @@ impl Plan {
 
         let text = keep_keyspaces(&file, text, &before)?;
         let (stored, kept) = keep_addresses(&file, &text, &before, |node| working.contains(&node))?;
-        let next = Topology::parse(&file, &stored)?.at_version(now.cluster_version);
+        let next = with_defaults(Topology::parse(&file, &stored)?);
         before.check_change(&next).map_err(CommandError::usage)?;
         let average = replica_bytes(client).await?;
 

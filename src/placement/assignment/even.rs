@@ -1,4 +1,4 @@
-//! Even placement, for keyspaces with their own `partitions`, and for clusters with `even_placement`.
+//! Even placement, which all new keyspaces with several partitions get.
 //!
 //! Each pair of partition and node has a cost, from a hash. First each partition takes its cheapest nodes, as in rendezvous hashing.
 //! Then replicas move from the fullest nodes to the emptiest along the cheapest paths, as in a minimum-cost flow. The cheapest even

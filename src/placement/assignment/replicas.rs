@@ -5,7 +5,8 @@
 //! node's id, its weight and the partition's index. So a new or removed node moves only its own share of the data, and partitions with
 //! the same index in different keyspaces are on the same nodes.
 //!
-//! Keyspaces with their own `partitions` are placed by [`even`] instead. With `even_placement`, all HTTP keyspaces are.
+//! That holds for Redis keyspaces without `partitions`, and for HTTP keyspaces that are older than cluster version 12 and have neither
+//! their own `partitions` nor `even_placement`. All others are placed by [`even`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,7 @@ impl Placement {
         }
         let regions = topology.regions.iter();
         let nodes = regions.flat_map(|region| region.nodes.iter().map(|node| (node.id, region.id)));
-        let even = topology.keyspaces.iter().filter(|it| is_even(it, topology));
+        let even = topology.keyspaces.iter().filter(|it| topology.is_even(it));
         Self {
             even: even.map(|it| it.id).collect(),
             nodes: nodes.collect(),
@@ -143,14 +144,9 @@ pub(crate) fn metadata_replicas(nodes: usize) -> usize {
     if nodes < 3 { 1 } else { 3 }
 }
 
-fn is_even(keyspace: &Keyspace, topology: &Topology) -> bool {
-    keyspace.own_partitions.is_some()
-        || topology.even_placement == Some(true) && keyspace.merge.kind() == KeyspaceKind::Http
-}
-
 /// The replicas of each partition of a keyspace in each of its regions. Empty unless it is placed evenly.
 fn even_replicas(keyspace: &Keyspace, topology: &Topology) -> Vec<Vec<(RegionId, Vec<NodeId>)>> {
-    if !is_even(keyspace, topology) {
+    if !topology.is_even(keyspace) {
         return Vec::new();
     }
 
@@ -263,7 +259,8 @@ mod tests {
             "[[keyspace]]\nname = \"default\"\nmerge = \"lww\"\nreplication = {replication}"
         )
         .unwrap();
-        Topology::parse("test.toml", &text).unwrap()
+        // From cluster version 12 on, a new keyspace would be placed evenly.
+        Topology::parse("test.toml", &text).unwrap().at_version(11)
     }
 
     fn partition(topology: &Topology, index: u16) -> PartitionId {

@@ -1,20 +1,25 @@
-//! The defaults of a keyspace that depend on the cluster version: `confined` and `replication`.
+//! The defaults that depend on the cluster version: `out_after_s`, and a keyspace's `confined`, `replication` and placement.
 //!
 //! A file is always parsed with the newest defaults. Nodes of the previous release compute the placement from the same text, so a cluster keeps
 //! its defaults until its upgrade is finished ([`Topology::at_version`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{Feature, RegionId};
+use sterna_core::{CLUSTER_VERSION, Duration, Feature, KeyspaceKind, RegionId};
 
 use super::describe::describe;
 use crate::{Keyspace, Topology};
+
+/// Longer than a reboot, so that one begins no copies.
+const OUT_AFTER_DEFAULT: Duration = Duration::from_mins(10);
 
 /// What holds for a keyspace where its entry in the file is silent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyspaceDefaults {
     /// The default of `confined`.
     pub(crate) is_confined: bool,
+    /// Whether it is placed evenly without `even_placement`. That matters only if it [shares the partitions](Keyspace::has_shared_partitions).
+    pub(crate) is_even: bool,
     /// The replicas in each region. Empty if the file sets `replication`, or the keyspace is strong.
     pub(crate) replicas: BTreeMap<RegionId, u16>,
 }
@@ -41,6 +46,11 @@ impl Keyspace {
         regions.all(|it| self.replication_in(*it) == other.replication_in(*it))
     }
 
+    /// Whether it has the `partitions` at the top of the file. Any other keyspace is placed evenly, or has only one partition.
+    pub(crate) fn has_shared_partitions(&self) -> bool {
+        self.own_partitions.is_none() && self.merge.kind() == KeyspaceKind::Http
+    }
+
     /// This keyspace with the newest defaults.
     #[must_use]
     pub fn upgraded(&self) -> Self {
@@ -60,6 +70,10 @@ impl Keyspace {
     pub(crate) fn take_defaults_of(&mut self, cluster_version: u16) {
         if !Feature::ConfinedByDefault.is_in(cluster_version) {
             self.defaults.is_confined = false;
+        }
+
+        if !Feature::EvenByDefault.is_in(cluster_version) {
+            self.defaults.is_even = false;
         }
 
         // The smallest region decided for all.
@@ -95,7 +109,36 @@ impl Topology {
         for keyspace in self.keyspaces.iter_mut().chain(copy) {
             keyspace.take_defaults_of(cluster_version);
         }
+        self.out_after = out_after_at(cluster_version, self.stated_out_after);
         self
+    }
+
+    /// This topology, in which the keyspaces with these ids are older than cluster version 12, and stay where they were placed then.
+    #[must_use]
+    pub fn with_uneven(mut self, ids: &BTreeSet<u32>) -> Self {
+        for keyspace in &mut self.keyspaces {
+            keyspace.defaults.is_even &= !ids.contains(&keyspace.id.0);
+        }
+        self
+    }
+
+    /// Whether a keyspace gets the even placement, instead of rendezvous hashing.
+    pub(crate) fn is_even(&self, keyspace: &Keyspace) -> bool {
+        if keyspace.has_shared_partitions() {
+            keyspace.defaults.is_even || self.even_placement == Some(true)
+        } else {
+            keyspace.own_partitions.is_some()
+        }
+    }
+
+    /// The value of `out_after_s` in the description of a change.
+    pub(crate) fn out_after_text(&self) -> String {
+        match (self.stated_out_after, self.out_after) {
+            (Some(_), Some(time)) => format!("{}s", time.as_secs()),
+            (Some(_), None) => "off".to_owned(),
+            (None, Some(time)) => format!("default({}s)", time.as_secs()),
+            (None, None) => "none".to_owned(),
+        }
     }
 
     /// This topology with the newest defaults.
@@ -106,6 +149,14 @@ impl Topology {
         for keyspace in upgraded.keyspaces.iter_mut().chain(copy) {
             *keyspace = keyspace.upgraded();
         }
+        upgraded.out_after = out_after_at(CLUSTER_VERSION, self.stated_out_after);
         upgraded
     }
+}
+
+/// [`Topology::out_after`] at a cluster version, for what a file states.
+pub(super) fn out_after_at(cluster_version: u16, stated: Option<Duration>) -> Option<Duration> {
+    let has_default = Feature::HealingByDefault.is_in(cluster_version);
+    let time = stated.or(has_default.then_some(OUT_AFTER_DEFAULT));
+    time.filter(|it| !it.is_zero())
 }

@@ -8,6 +8,7 @@ pub(crate) mod document;
 pub(crate) mod limits;
 pub(crate) mod location;
 pub mod migrate;
+pub(crate) mod new_options;
 pub(crate) mod raw;
 mod sizing;
 pub(crate) mod topology;

@@ -35,12 +35,14 @@ pub struct Topology {
     pub caps: BTreeMap<(RegionId, RegionId), Cap>,
     /// Limits, with defaults for those that are not in the file.
     pub limits: Limits,
-    /// Whether HTTP keyspaces without their own `partitions` are placed evenly, too, if the file says so. By default they are not.
+    /// Whether HTTP keyspaces without their own `partitions` are placed evenly even if they are older than cluster version 12, if the file says.
     pub even_placement: Option<bool>,
     /// Whether the operator declares that all nodes keep their data on encrypted volumes, if the file says. Sterna cannot check it.
     pub encrypted_volumes: Option<bool>,
     /// After a node has been down for so long, it is put out. `None` turns that off.
     pub out_after: Option<Duration>,
+    /// The file's `out_after_s`, if it has one. Zero turns self-healing off.
+    pub stated_out_after: Option<Duration>,
     /// A purge begins so long after the last one has begun. `None` turns that off.
     pub purge_every: Option<Duration>,
     /// The nodes that are out. They have weight 0, like those that leave. The cluster sets it.

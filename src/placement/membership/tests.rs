@@ -818,7 +818,7 @@ fn a_greeting_is_pinned_and_may_get_more_fields() {
 
 #[test]
 fn founded_is_accepted_as_people_save_it_and_is_not_stored() {
-    let plain = file(TWO).topology().unwrap();
+    let plain = Topology::parse("file", &text(TWO)).unwrap();
     for line in [
         "founded = true",
         "\u{feff}founded = true",

@@ -373,8 +373,10 @@ impl Topology {
             ));
         }
         if self.even_placement != next.even_placement {
-            let value = next.even_placement.unwrap_or(false);
-            lines.push(format!("set even_placement to {value}"));
+            lines.push(match next.even_placement {
+                Some(value) => format!("set even_placement to {value}"),
+                None => "unset even_placement".to_owned(),
+            });
         }
         if self.encrypted_volumes != next.encrypted_volumes {
             let value = next.encrypted_volumes.unwrap_or(false);
@@ -384,11 +386,7 @@ impl Topology {
         let seconds = |time: Option<Duration>| or_none(time.map(|it| format!("{}s", it.as_secs())));
         lines.extend(describe(
             "change the replacement of dead nodes",
-            [(
-                "out_after_s",
-                seconds(self.out_after),
-                seconds(next.out_after),
-            )],
+            [("out_after_s", self.out_after_text(), next.out_after_text())],
         ));
         lines.extend(describe(
             "change the regular purges",

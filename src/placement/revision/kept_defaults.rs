@@ -1,4 +1,5 @@
-//! What a cluster remembers so that clients which rely on a default keep working after an upgrade, or with a new token.
+//! What a cluster remembers so that an upgrade moves no replica, and clients which rely on a default keep working after it, or with a new
+//! token.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +22,9 @@ pub struct KeptDefaults {
     /// The first ids of the caches that existed at cluster version 8. There, sets ended as a whole, so `whole_sets` is their default.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     whole_sets: BTreeSet<u32>,
+    /// The ids of the keyspaces that keep the placement which they had below cluster version 12. Only that version stores it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) uneven: BTreeSet<u32>,
 }
 
 /// Where a token for all keyspaces led before it was revoked, or before a file dropped that keyspace.

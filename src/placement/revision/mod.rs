@@ -22,7 +22,7 @@ mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Feature, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, NodeId, RegionId};
 use toml_edit::DocumentMut;
 
 use crate::file::document::without_units;
@@ -178,7 +178,7 @@ impl Revision {
             tokens: BTreeMap::new(),
             revocations: BTreeMap::new(),
             history: Vec::new(),
-            cluster_version: version_needed_by(&topology),
+            cluster_version: topology.version_needed(),
             growth: None,
             kept_defaults: KeptDefaults::default(),
             ancestors: Vec::new(),
@@ -261,11 +261,13 @@ impl Revision {
         revision.cluster_version = cluster_version;
 
         // Each revision was parsed when it was made or read.
-        if !Feature::EncryptedVolumes.is_in(cluster_version)
+        if let Ok(topology) = Topology::parse("topology", &self.text)
             && let Ok(mut document) = self.text.parse::<DocumentMut>()
-            && document.remove("encrypted_volumes").is_some()
         {
-            revision.text = document.to_string();
+            for option in topology.options_beyond(cluster_version) {
+                document.remove(option.key);
+                revision.text = document.to_string();
+            }
         }
         revision
     }
@@ -295,7 +297,7 @@ impl Revision {
         }
         self.kept_defaults.apply_to(&mut topology);
         topology.leave_out(self.out_names());
-        Ok(topology.at_version(self.cluster_version))
+        Ok(self.with_defaults(topology))
     }
 
     /// The topology of a node that only exports. It also has the keyspaces that were dropped together with all their regions, since no
@@ -316,7 +318,7 @@ impl Revision {
             }
         }
 
-        let mut topology = topology.at_version(self.cluster_version);
+        let mut topology = self.with_defaults(topology);
         topology.close_keyspaces();
         Ok(topology)
     }
@@ -358,13 +360,13 @@ impl Revision {
         text: String,
         entry: ChangeEntry,
     ) -> Result<Self, ChangeError> {
-        let before = Topology::parse("topology", &self.text)?.at_version(self.cluster_version);
+        let before = self.with_defaults(Topology::parse("topology", &self.text)?);
         let next = Topology::parse(file, &text)?;
         let text = self.reuse_names(text, [&before, &next], &entry)?;
-        let next = Topology::parse(file, &text)?.at_version(self.cluster_version);
-        if version_needed_by(&next) > self.cluster_version {
+        let next = self.with_defaults(Topology::parse(file, &text)?);
+        if let Some(option) = next.options_beyond(self.cluster_version).next() {
             return Err(ChangeError::Impossible(format!(
-                "{file} has `encrypted_volumes`, which nodes of the previous release cannot read: type `sterna upgrade finish` first"
+                "{file} has `{option}`, which nodes of the previous release cannot read: type `sterna upgrade finish` first"
             )));
         }
         self.topology()?
@@ -423,7 +425,7 @@ impl Revision {
     pub fn check_majorities(&self, is_working: impl Fn(NodeId) -> bool) -> Result<(), ChangeError> {
         let next = Topology::parse("topology", &self.text)?;
         for text in &self.unfinished {
-            let mut before = Topology::parse("topology", text)?;
+            let mut before = self.with_defaults(Topology::parse("topology", text)?);
             before.leave_out(self.out_names());
             before
                 .check_majorities(&next, &is_working)
@@ -483,6 +485,7 @@ impl Revision {
             .removed
             .extend(self.leaving()?.map(|node| node.name));
         revision.unfinished.clear();
+        revision.forget_uneven()?;
         Ok(revision.with_entry(entry))
     }
 
@@ -517,14 +520,6 @@ impl Revision {
             ..entry
         });
         self
-    }
-}
-
-/// The lowest cluster version whose nodes can read a topology.
-fn version_needed_by(topology: &Topology) -> u16 {
-    match topology.encrypted_volumes {
-        Some(_) => Feature::EncryptedVolumes.cluster_version(),
-        None => CLUSTER_VERSION_MIN,
     }
 }
 

@@ -577,6 +577,7 @@ fn topology(limits: Limits) -> Topology {
         even_placement: None,
         encrypted_volumes: None,
         out_after: None,
+        stated_out_after: None,
         purge_every: None,
         out: BTreeSet::new(),
         leaving: BTreeSet::new(),

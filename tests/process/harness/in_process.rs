@@ -143,12 +143,14 @@ impl Cluster {
         .await;
         let (udp, data) = free.unwrap();
         let stored = stored_revision(&self.data_of(name)).unwrap();
+        let revision = stored.unwrap_or_else(|| self.revision.for_empty_node(&self.topology));
+        let topology = Topology::clone(&self.topology).at_version(revision.cluster_version);
         let options = StartOptions {
             cache: sterna_storage::CacheSize::MIN,
             mode: StartMode::Normal,
             roster: Roster::default(),
-            topology: Arc::clone(&self.topology),
-            revision: stored.unwrap_or_else(|| self.revision.for_empty_node(&self.topology)),
+            topology: Arc::new(topology.with_uneven(revision.uneven_keyspaces())),
+            revision,
             file: Arc::clone(&self.topology),
             port_offset: 0,
             node: spec.id,

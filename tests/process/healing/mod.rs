@@ -62,8 +62,8 @@ async fn beside_a_dead_node_no_other_may_stop() {
     let single = "[[keyspace]]\nname = \"single\"\nmerge = \"redis\"\nreplication = 1\n";
     let mut cluster = ProcessCluster::launch(&topology("three", &[("us", 3)])).await;
     assert_has(
-        &cluster.succeed("us-1", "status"),
-        &["self-healing is off", "out_after_s"],
+        &cluster.succeed("us-1", "node list"),
+        &["a node goes out when it has been down for 10 minutes"],
     );
     cluster.succeed("us-1", "node may-stop us-2 --wait 1m");
     assert_has(

@@ -1,8 +1,10 @@
-//! The defaults of `replication` and `confined`, in new clusters and across `upgrade finish`.
+//! The defaults of `replication`, `confined`, `out_after_s` and the placement, in new clusters and across `upgrade finish`.
+
+use serde_json::{Value, json};
 
 use crate::harness::{ProcessCluster, assert_has, topology, topology_with, until};
 
-use super::begin_at_version;
+use super::{begin_at_version, launch_old, old_program};
 
 const US: [&str; 3] = ["us-1", "us-2", "us-3"];
 const UNEVEN: [(&str, usize); 2] = [("us", 3), ("eu", 1)];
@@ -136,4 +138,141 @@ async fn the_upgrade_confines_all_but_the_strong_keyspaces_that_exist() {
         &cluster.expect(2, "us-1", "get ada -k new"),
         &["is confined to eu"],
     );
+}
+
+const FOUR: [&str; 4] = ["us-1", "us-2", "us-3", "us-4"];
+
+/// Four nodes, and 16 partitions with three replicas each.
+fn four_nodes() -> String {
+    topology("four", &[("us", 4)]).replace("partitions = 4", "partitions = 16")
+}
+
+/// For each of the four nodes, the partitions of a keyspace that it stores.
+fn stored(cluster: &ProcessCluster, keyspace: &str) -> [Vec<Value>; 4] {
+    FOUR.map(|node| {
+        let digests = cluster.get(node, "digests");
+        let partitions = digests["partitions"].as_array().unwrap().iter();
+        let own = partitions.filter(|it| it["keyspace"] == keyspace);
+        own.map(|it| it["partition"].clone()).collect()
+    })
+}
+
+fn is_even(cluster: &ProcessCluster, keyspace: &str) -> bool {
+    stored(cluster, keyspace).iter().all(|it| it.len() == 12)
+}
+
+fn out_after_s(cluster: &ProcessCluster) -> Value {
+    cluster.get("us-1", "nodes")["out_after_s"].clone()
+}
+
+async fn restart(cluster: &mut ProcessCluster) {
+    cluster.kill(&FOUR);
+    cluster.rejoin(&FOUR).await;
+    cluster.retry("us-1", "verify").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_is_even_and_stays_so_with_only_its_files() {
+    let mut cluster = ProcessCluster::launch(&four_nodes()).await;
+    write_keys(&cluster).await;
+    cluster.retry("us-1", "verify").await;
+    assert!(is_even(&cluster, "default"));
+    let before = stored(&cluster, "default");
+
+    cluster.kill(&["us-2"]);
+    cluster.wipe("us-2");
+    cluster.rejoin(&["us-2"]).await;
+    restart(&mut cluster).await;
+    assert_eq!(cluster.get("us-1", "topology")["epoch"], 0);
+    assert_eq!(stored(&cluster, "default"), before);
+    assert_eq!(out_after_s(&cluster), 600);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_moves_no_replica_and_places_new_keyspaces_evenly() {
+    let mut cluster = launch_at_version_11(&four_nodes()).await;
+    write_keys(&cluster).await;
+    cluster.retry("us-1", "verify").await;
+    assert!(!is_even(&cluster, "default"));
+    let before = stored(&cluster, "default");
+
+    // An empty node expects the even placement until it meets its cluster, before the upgrade and after it.
+    for is_finished in [false, true] {
+        if is_finished {
+            let printed = cluster.succeed("us-1", "upgrade finish");
+            assert_has(&printed, &["keep the replicas of default where they are"]);
+        }
+        cluster.kill(&["us-2"]);
+        cluster.wipe("us-2");
+        cluster.rejoin(&["us-2"]).await;
+        cluster.retry("us-1", "verify").await;
+
+        restart(&mut cluster).await;
+        until("the replicas are as before", async || {
+            stored(&cluster, "default") == before
+        })
+        .await;
+    }
+    let plan = cluster.succeed("us-1", "topology plan topology.toml");
+    assert_has(&plan, &["nothing to change"]);
+
+    cluster.write(
+        "even.toml",
+        format!("even_placement = true\n{}", cluster.read("topology.toml")),
+    );
+    assert_has(
+        &cluster.succeed("us-1", "topology plan even.toml"),
+        &[" copies "],
+    );
+
+    cluster.succeed("us-1", "keyspace create new");
+    until("the new keyspace is even", async || {
+        is_even(&cluster, "new")
+    })
+    .await;
+    assert_eq!(stored(&cluster, "default"), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_upgrade_turns_self_healing_on_and_a_file_turns_it_off_and_on_again() {
+    let text = four_nodes();
+    let mut cluster = launch_at_version_11(&text).await;
+    cluster.write("off.toml", format!("out_after_s = 0\n{text}"));
+    assert_eq!(out_after_s(&cluster), json!(null));
+    assert_has(
+        &cluster.expect(2, "us-1", "topology apply off.toml"),
+        &["`out_after_s = 0`", "upgrade finish"],
+    );
+
+    assert_has(
+        &cluster.succeed("us-1", "upgrade finish"),
+        &["turn self-healing on"],
+    );
+    until("it is on", async || out_after_s(&cluster) == 600).await;
+
+    cluster.succeed("us-1", "topology apply off.toml");
+    restart(&mut cluster).await;
+    assert_has(
+        &cluster.succeed("us-1", "node list"),
+        &["self-healing is off"],
+    );
+
+    cluster.succeed("us-1", "topology apply topology.toml");
+    until("it is on again", async || out_after_s(&cluster) == 600).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_takes_the_placement_of_a_cluster_of_the_previous_release() {
+    let Some(old) = old_program() else { return };
+    let mut cluster = launch_old(&four_nodes(), &old).await;
+    write_keys(&cluster).await;
+    cluster.retry("us-1", "verify").await;
+    let before = stored(&cluster, "default");
+
+    cluster.kill(&["us-2"]);
+    cluster.wipe("us-2");
+    cluster.rejoin(&["us-2"]).await;
+    cluster.retry("us-2", "verify").await;
+    assert_eq!(stored(&cluster, "default"), before);
+    assert_eq!(cluster.cluster_version("us-2").await, 11);
 }

@@ -8,10 +8,10 @@ mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{Consistency, Duration, KeyspaceId, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, Consistency, Duration, KeyspaceId, NodeId, RegionId};
 use toml::Spanned;
 
-use crate::file::defaults::KeyspaceDefaults;
+use crate::file::defaults::{KeyspaceDefaults, out_after_at};
 use crate::file::document::without_units;
 use crate::file::location::Location;
 use crate::file::raw::{RawKeyspace, RawLink, RawNode, RawRegion, RawTopology};
@@ -46,9 +46,9 @@ impl Topology {
         let keyspaces = keyspaces(&source, &raw.keyspace, &regions)?;
         let links = links(&source, &raw.link, &regions)?;
         let caps = traffic::caps(&source, &raw.cap, &regions)?;
-        let out_after_s = raw.out_after_s.as_ref();
-        let out_after_s = out_after_s
-            .map(|at| source.integer("out_after_s", at, OUT_AFTER_S_MIN, OUT_AFTER_S_MAX))
+        let stated_out_after = raw.out_after_s.as_ref();
+        let stated_out_after = stated_out_after
+            .map(|at| out_after(&source, at))
             .transpose()?;
         let purge_every_s = raw.purge_every_s.as_ref();
         let purge_every_s = purge_every_s
@@ -64,7 +64,8 @@ impl Topology {
             limits,
             even_placement: raw.even_placement,
             encrypted_volumes: raw.encrypted_volumes,
-            out_after: out_after_s.map(Duration::from_secs),
+            out_after: out_after_at(CLUSTER_VERSION, stated_out_after),
+            stated_out_after,
             purge_every: purge_every_s.map(Duration::from_secs),
             out: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -73,6 +74,18 @@ impl Topology {
             growth: None,
         })
     }
+}
+
+fn out_after(source: &Source<'_>, at: &Spanned<i64>) -> Result<Duration, TopologyError> {
+    if *at.get_ref() == 0 {
+        return Ok(Duration::ZERO);
+    }
+
+    let seconds = source.integer("out_after_s", at, OUT_AFTER_S_MIN, OUT_AFTER_S_MAX);
+    seconds.map(Duration::from_secs).map_err(|mut error| {
+        error.message += ", or 0 to turn self-healing off";
+        error
+    })
 }
 
 fn regions(source: &Source<'_>, raw: &[Spanned<RawRegion>]) -> Result<Vec<Region>, TopologyError> {
@@ -455,6 +468,7 @@ fn defaults(raw: &RawKeyspace, is_strong: bool, regions: &[&Region]) -> Keyspace
 
     KeyspaceDefaults {
         is_confined: raw.regions.is_some(),
+        is_even: true,
         replicas,
     }
 }

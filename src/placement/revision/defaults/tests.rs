@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use serde_json::json;
-use sterna_core::{CLUSTER_VERSION, NodeId, RegionId};
+use sterna_core::{CLUSTER_VERSION, Duration, NodeId, RegionId};
 
 use crate::tests::{at, change};
-use crate::{KeyspaceChange, Revision, keyspace_options, with_kept_defaults};
+use crate::{KeyspaceChange, Placement, Revision, Topology, keyspace_options, with_kept_defaults};
 
 /// The last version with the earlier defaults.
 const EARLIER: u16 = 11;
@@ -198,4 +198,226 @@ fn a_backup_learns_that_a_keyspace_is_confined_by_default() {
         let options = with_kept_defaults(stated, &revision.topology().unwrap());
         assert_eq!(options["people"].get("confined"), wanted.as_ref());
     }
+}
+
+/// One region of five nodes, with 30 partitions in the keyspace `people`, and these lines at the top.
+fn five_nodes(top: &str) -> String {
+    format!("{top}\n{}", text(&[5], "")).replace("partitions = 2", "partitions = 30")
+}
+
+fn five_nodes_at(cluster_version: u16, top: &str) -> Revision {
+    let first = Revision::first("file", &five_nodes(top)).unwrap();
+    first.with_version(cluster_version)
+}
+
+fn out_after(revision: &Revision) -> Option<Duration> {
+    revision.topology().unwrap().out_after
+}
+
+/// The nodes of each partition of a keyspace, the leader first.
+fn places(revision: &Revision, name: &str) -> Vec<Vec<NodeId>> {
+    let topology = revision.topology().unwrap();
+    let (keyspace, placement) = (
+        topology.keyspace_named(name).unwrap(),
+        Placement::new(&topology),
+    );
+
+    let numbers = 0..keyspace.partition_count(topology.partitions);
+    Vec::from_iter(numbers.map(|it| placement.members(keyspace.partition(it))))
+}
+
+/// Whether each of the five nodes has a fifth of the 90 replicas.
+fn is_even(revision: &Revision, name: &str) -> bool {
+    let replicas = places(revision, name).concat();
+    let share = |node| replicas.iter().filter(|it| *it == node).count();
+    replicas.iter().all(|node| share(node) == 18)
+}
+
+fn complete(revision: &Revision, text: &str) -> Revision {
+    change(revision, text).unwrap().finish(at(1)).unwrap()
+}
+
+fn by_command(revision: &Revision, name: &str, change: KeyspaceChange) -> Revision {
+    let changed = revision.change_keyspace(name, change, at(1)).unwrap();
+    changed.finish(at(1)).unwrap()
+}
+
+fn create(revision: &Revision, name: &str) -> Revision {
+    by_command(
+        revision,
+        name,
+        KeyspaceChange::Create(serde_json::Map::new()),
+    )
+}
+
+#[test]
+fn self_healing_is_on_by_default_only_at_the_new_version() {
+    for (version, top, wanted_s) in [
+        (EARLIER, "", None),
+        (EARLIER, "out_after_s = 30", Some(30)),
+        (CLUSTER_VERSION, "", Some(600)),
+        (CLUSTER_VERSION, "out_after_s = 30", Some(30)),
+        (CLUSTER_VERSION, "out_after_s = 0", None),
+        (CLUSTER_VERSION, "out_after_s = '0s'", None),
+    ] {
+        let wanted = wanted_s.map(Duration::from_secs);
+        assert_eq!(
+            out_after(&five_nodes_at(version, top)),
+            wanted,
+            "{version}, {top}"
+        );
+    }
+}
+
+#[test]
+fn a_time_that_is_too_short_does_not_pass_for_off() {
+    for top in ["out_after_s = 9", "out_after_s = -1"] {
+        let error = Topology::parse("file", &five_nodes(top)).unwrap_err();
+        assert!(
+            error
+                .message
+                .ends_with("use 10 to 604800, or 0 to turn self-healing off"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn the_upgrade_says_if_it_turns_self_healing_on() {
+    for (top, wanted_s, is_said) in [("", 600, true), ("out_after_s = 30", 30, false)] {
+        let upgraded = upgrade(&five_nodes_at(EARLIER, top));
+        assert_eq!(out_after(&upgraded), Some(Duration::from_secs(wanted_s)));
+        assert_eq!(
+            last_changes(&upgraded).contains("turn self-healing on"),
+            is_said
+        );
+    }
+}
+
+#[test]
+fn self_healing_can_be_turned_off_and_on_again() {
+    let off = change(
+        &five_nodes_at(CLUSTER_VERSION, ""),
+        &five_nodes("out_after_s = 0"),
+    )
+    .unwrap();
+    assert_eq!(out_after(&off), None);
+    assert!(last_changes(&off).ends_with("out_after_s default(600s) -> off"));
+
+    let on = change(&off, &five_nodes("")).unwrap();
+    assert_eq!(out_after(&on), Some(Duration::from_mins(10)));
+}
+
+#[test]
+fn the_earlier_version_never_stores_the_value_for_off() {
+    let (old, off) = (five_nodes_at(EARLIER, ""), five_nodes("out_after_s = 0"));
+    let refusal = change(&old, &off).unwrap_err().to_string();
+    assert!(
+        refusal.contains("`out_after_s = 0`") && refusal.contains("upgrade finish"),
+        "{refusal}"
+    );
+
+    let file = Revision::first("file", &off).unwrap();
+    assert_eq!(file.cluster_version, CLUSTER_VERSION);
+    let restarted = file.or_stored(Some(old)).unwrap();
+    assert_eq!(
+        (restarted.cluster_version, out_after(&restarted)),
+        (EARLIER, None)
+    );
+    assert!(!restarted.text.contains("out_after_s"));
+}
+
+#[test]
+fn a_new_cluster_is_even_from_its_first_start_whatever_its_file_says() {
+    for top in ["", "even_placement = false", "even_placement = true"] {
+        let first = Revision::first("file", &five_nodes(top)).unwrap();
+        let empty = first.for_empty_node(&first.topology().unwrap());
+        assert!(is_even(&empty, "people"), "{top}");
+
+        let founded = empty.with_version(CLUSTER_VERSION);
+        let restarted = first.or_stored(Some(founded)).unwrap();
+        assert_eq!(places(&restarted, "people"), places(&empty, "people"));
+    }
+}
+
+#[test]
+fn neither_the_upgrade_nor_the_same_file_moves_a_replica() {
+    for (top, was_even) in [
+        ("", false),
+        ("even_placement = false", false),
+        ("even_placement = true", true),
+    ] {
+        let old = five_nodes_at(EARLIER, top);
+        assert_eq!(is_even(&old, "people"), was_even);
+
+        let upgraded = upgrade(&old);
+        assert_eq!(
+            last_changes(&upgraded).contains("keep the replicas of people"),
+            !was_even
+        );
+        assert!(upgraded.has_same_topology(&old.topology().unwrap()));
+
+        let file = Revision::first("file", &old.text).unwrap();
+        let restarted = file.or_stored(Some(upgraded.clone())).unwrap();
+        let edited = complete(&upgraded, &five_nodes("out_after_s = 30"));
+        for later in [upgraded, restarted, edited] {
+            assert_eq!(places(&later, "people"), places(&old, "people"), "{top}");
+        }
+    }
+}
+
+#[test]
+fn only_keyspaces_that_are_created_after_the_upgrade_are_even() {
+    let upgraded = upgrade(&create(&five_nodes_at(EARLIER, ""), "before"));
+    let later = create(&upgraded, "after");
+    assert!(!is_even(&later, "before") && is_even(&later, "after"));
+
+    let again = create(
+        &by_command(&later, "before", KeyspaceChange::Drop),
+        "before",
+    );
+    assert!(is_even(&again, "before"));
+}
+
+#[test]
+fn a_keyspace_that_was_dropped_before_the_upgrade_returns_to_its_replicas() {
+    let strong = json!({"strong": true, "replication": 3});
+    for options in [json!({}), strong] {
+        let create = || KeyspaceChange::Create(serde_json::from_value(options.clone()).unwrap());
+        let mut revision = five_nodes_at(EARLIER, "");
+
+        // The second keyspace has a generation.
+        for _ in 0..2 {
+            let old = by_command(&revision, "carts", create());
+            revision = by_command(&old, "carts", KeyspaceChange::Drop);
+
+            let back = complete(&upgrade(&revision), &old.text);
+            assert_eq!(places(&back, "carts"), places(&old, "carts"), "{options}");
+        }
+    }
+}
+
+#[test]
+fn even_placement_moves_old_keyspaces_for_good_unless_it_is_aborted() {
+    let (old, even) = (
+        five_nodes_at(EARLIER, ""),
+        five_nodes("even_placement = true"),
+    );
+    let after_upgrade = change(&upgrade(&old), &even).unwrap();
+    let across_upgrade = upgrade(&change(&old, &even).unwrap());
+
+    for moving in [after_upgrade, across_upgrade] {
+        assert!(is_even(&moving, "people"));
+        let aborted = complete(&moving, &moving.unfinished[0]);
+        assert_eq!(places(&aborted, "people"), places(&old, "people"));
+
+        let without_line = complete(&moving.finish(at(1)).unwrap(), &old.text);
+        assert!(is_even(&without_line, "people"));
+    }
+}
+
+#[test]
+fn the_earlier_version_stores_nothing_about_the_placement() {
+    let json = serde_json::to_string(&create(&five_nodes_at(EARLIER, ""), "more")).unwrap();
+    assert!(!json.contains("uneven"), "{json}");
 }

@@ -104,8 +104,7 @@ impl Revision {
 
     /// The topology without the nodes and regions that are leaving.
     fn target(&self) -> Result<Topology, TopologyError> {
-        let mut topology =
-            Topology::parse("topology", &self.text)?.at_version(self.cluster_version);
+        let mut topology = self.with_defaults(Topology::parse("topology", &self.text)?);
         topology.leave_out(self.out_names());
         Ok(topology)
     }

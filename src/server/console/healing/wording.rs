@@ -78,7 +78,7 @@ fn describe(
             node.zone
         ),
         Obstacle::Off => format!(
-            "{stays}, because self-healing is off: add `out_after_s = \"10m\"` at the top of the topology file, and apply it."
+            "{stays}, because self-healing is off: set `out_after_s = \"10m\"` at the top of the topology file, and apply it."
         ),
         Obstacle::Held(left) => format!(
             "{stays} during its hold, which lasts {} more, or until `sterna node release {name}`.",

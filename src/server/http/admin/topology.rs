@@ -123,6 +123,7 @@ fn state<'a, N: NodeHandle>(
         text: revision.text.clone(),
         unfinished: revision.unfinished.len(),
         out: revision.out_names().map(str::to_owned).collect(),
+        uneven: revision.uneven_keyspaces().clone(),
         last_complete: revision.unfinished.first().cloned(),
         moving: api.node.view().moving,
         history: &revision.history,

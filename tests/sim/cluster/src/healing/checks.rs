@@ -196,6 +196,7 @@ impl Cluster {
         }
 
         let file = Topology::parse("topology", &revision.text).map_err(|it| it.to_string())?;
+        let file = file.at_version(revision.cluster_version);
         let whole = layout(&file, 0, revision.cluster_version, known.layout.me);
         let spread = |nodes: &[NodeId]| {
             let place =
