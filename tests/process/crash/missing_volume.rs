@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, NodeId, RegionId};
+use sterna_placement::Placement;
+
 use crate::harness::{
     ProcessCluster, assert_has, expect_exit, printed_by, topology, topology_with, until,
 };
@@ -161,8 +164,27 @@ async fn a_volume_that_is_mounted_under_a_running_node_stays_untouched() {
 async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() {
     let text = topology("leaderless", &[("us", 3), ("eu", 1), ("ap", 1)]);
     let mut cluster = ProcessCluster::launch(&text).await;
-    cluster.retry("us-1", "put k precious").await;
-    cluster.retry("eu-1", "get k").await;
+
+    // A leader that survives would fill the empty regions. A new cluster may elect its first ones before it knows its version.
+    let is_led_by_survivor = |key: &str| {
+        [CLUSTER_VERSION_MIN, CLUSTER_VERSION]
+            .into_iter()
+            .any(|version| {
+                let topology = cluster.topology.clone().at_version(version);
+                let keyspace = &topology.keyspaces[0];
+                let partition =
+                    keyspace.partition(keyspace.partition_of(key.as_bytes(), topology.partitions));
+                Placement::new(&topology).leader(partition, RegionId::of("us"))
+                    == Some(NodeId::of("us-1"))
+            })
+    };
+    let key = (0..100)
+        .map(|it| format!("k{it}"))
+        .find(|it| !is_led_by_survivor(it))
+        .unwrap();
+    let get = format!("get {key}");
+    cluster.retry("us-1", &format!("put {key} precious")).await;
+    cluster.retry("eu-1", &get).await;
 
     cluster.kill(&["us-2", "us-3", "eu-1", "ap-1"]);
     for node in ["eu-1", "ap-1"] {
@@ -179,7 +201,7 @@ async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() 
 
         let began = tokio::time::Instant::now();
         until("the observation ends", async || {
-            cluster.expect(2, "eu-1", "get k");
+            cluster.expect(2, "eu-1", &get);
             began.elapsed().as_secs() > 8
         })
         .await;
@@ -191,7 +213,7 @@ async fn empty_regions_wait_for_the_only_one_with_data_while_it_has_no_leader() 
     cluster.start_each(&["us-2", "us-3"]);
     for node in ["eu-1", "ap-1"] {
         cluster.ready(node, 4).await;
-        assert_has(&cluster.succeed(node, "get k"), &["precious"]);
+        assert_has(&cluster.succeed(node, &get), &["precious"]);
     }
 }
 
