@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{ProcessCluster, assert_has, topology, topology_with, until};
 
-use super::{begin_at_version, launch_old, old_program};
+use super::{begin_at_version, launch_old, old_program, start_old};
 
 const US: [&str; 3] = ["us-1", "us-2", "us-3"];
 const UNEVEN: [(&str, usize); 2] = [("us", 3), ("eu", 1)];
@@ -275,4 +275,25 @@ async fn an_empty_node_takes_the_placement_of_a_cluster_of_the_previous_release(
     cluster.retry("us-2", "verify").await;
     assert_eq!(stored(&cluster, "default"), before);
     assert_eq!(cluster.cluster_version("us-2").await, 11);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founders_of_both_releases_agree_on_the_placement() {
+    let Some(old) = old_program() else { return };
+    let mut cluster = ProcessCluster::new(&four_nodes());
+    start_old(&mut cluster, "us-1", &old);
+    start_old(&mut cluster, "us-3", &old);
+    cluster.start_each(&["us-2", "us-4"]);
+    cluster.ready_all(&FOUR).await;
+    write_keys(&cluster).await;
+    cluster.retry("us-2", "verify").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_region_with_more_nodes_than_replicas_begins_with_start_empty() {
+    for regions in [&[("us", 4)][..], &[("us", 4), ("eu", 1)]] {
+        let mut cluster = ProcessCluster::new(&topology("first", regions));
+        cluster.begin_alone(&FOUR).await;
+        write_keys(&cluster).await;
+    }
 }

@@ -10,7 +10,9 @@
 
 use crate::node::cluster::{Layout, METADATA, WitnessRecord, Witnessing};
 use crate::node::context::Context;
-use crate::{Eviction, KeyspaceId, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State};
+use crate::{
+    Eviction, KeyspaceId, KeyspaceKind, NO_CLUSTER_VERSION, NodeId, PartitionId, RegionId, State,
+};
 
 /// After its start, or after it has found its cluster, a node waits this many ticks for silent witnesses. It cannot wait for ever: a new
 /// cluster may begin with one region, and a witness may be away for long.
@@ -57,6 +59,27 @@ impl Layout {
     fn remembers_mark(&self, partition: PartitionId, region: RegionId) -> bool {
         region == self.region && !self.replicas(partition, region).is_empty()
     }
+
+    /// Whether a partition may have fewer replicas in this region without [`RegionalReplication`](crate::Feature::RegionalReplication).
+    fn may_have_fewer_replicas(&self, partition: PartitionId) -> bool {
+        let count_in = |region: &RegionId| self.replicas(partition, *region).len();
+        let here = count_in(&self.region);
+        let mut counts = self.nodes.values().map(count_in);
+        counts.any(|count| count > 0 && count < here)
+    }
+
+    /// Whether a partition's group may be on other nodes without [`EvenByDefault`](crate::Feature::EvenByDefault). That needs an HTTP
+    /// keyspace without its own `partitions`, and a region in which only some nodes are members.
+    fn may_be_elsewhere(&self, partition: PartitionId) -> bool {
+        let has_default_placement = partition.keyspace != METADATA
+            && partition.kind() == KeyspaceKind::Http
+            && partition.own_place().is_none();
+
+        let members = self.members(partition);
+        let has_member = |region| members.iter().any(|it| self.nodes.get(it) == Some(region));
+        let mut others = self.nodes.iter().filter(|(it, _)| !members.contains(it));
+        has_default_placement && others.any(|(_, region)| has_member(region))
+    }
 }
 
 impl Context {
@@ -85,21 +108,22 @@ impl Context {
 
     /// Whether this node must learn the cluster version before it knows the members of a partition.
     ///
-    /// Regions have different numbers of replicas only with [`RegionalReplication`](crate::Feature::RegionalReplication). If the cluster
-    /// turns out to lack that, the other voters of a group that this node has founded would never take part. A region that an operator lets
-    /// begin alone has no roster. It cannot learn the version before it has its groups, and then takes one with that feature.
-    pub(crate) fn awaits_replication(&self, partition: PartitionId) -> bool {
+    /// Until then, its layout has the newest defaults. If the cluster turns out to lack them, nodes of the previous release may have founded
+    /// the same group with other members, or the other voters would never take part.
+    ///
+    /// A region that an operator lets begin alone has no roster. While a node is absent, it cannot learn the version before it has its
+    /// groups, so it does not wait.
+    pub(crate) fn awaits_placement(&self, partition: PartitionId) -> bool {
         let layout = &self.config.layout;
-        if layout.cluster_version != NO_CLUSTER_VERSION || self.witnessing.roster.is_empty() {
+        if layout.cluster_version != NO_CLUSTER_VERSION {
             return false;
         }
 
-        let here = layout.replicas(partition, layout.region).len();
-        let mut counts = layout
-            .nodes
-            .values()
-            .map(|region| layout.replicas(partition, *region).len());
-        counts.any(|count| count > 0 && count < here)
+        let is_present = |node: &NodeId| *node == layout.me || self.connected.contains(node);
+        let begins_alone =
+            self.witnessing.roster.is_empty() && !layout.nodes.keys().all(is_present);
+        !begins_alone
+            && (layout.may_have_fewer_replicas(partition) || layout.may_be_elsewhere(partition))
     }
 
     /// The mark of a partition in this region, unless its loss is accepted.

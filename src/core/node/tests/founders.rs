@@ -1,6 +1,7 @@
-//! Keyspaces that are created while a node is down.
+//! Keyspaces that are created while a node is down, or before the nodes know the cluster version.
 
 use super::*;
+use crate::NO_CLUSTER_VERSION;
 
 const NEW: KeyspaceId = KeyspaceId(2);
 
@@ -100,4 +101,67 @@ fn wiped_nodes_are_not_ready_even_if_all_keyspaces_are_new() {
     }
     cluster.advance(10 * SECOND);
     assert!(!cluster.view_of(A).is_ready());
+}
+
+/// Three nodes that are down, and have no cluster version. With the newest defaults, `A` has the only replica in `group`.
+fn without_version(group: RegionId) -> Cluster {
+    let mut cluster = Cluster::down(&[A, B, C]);
+    cluster.layout.cluster_version = NO_CLUSTER_VERSION;
+    place_only_replica(&mut cluster, group, A);
+    cluster
+}
+
+fn place_only_replica(cluster: &mut Cluster, group: RegionId, id: NodeId) {
+    let keyspace = cluster.layout.keyspaces.get_mut(&PARTITION.keyspace);
+    keyspace.unwrap().replicas = BTreeMap::from([(0, BTreeMap::from([(group, vec![id])]))]);
+}
+
+fn start_with_roster(cluster: &mut Cluster, roster: &[NodeId]) {
+    cluster.start_all(&[A, B, C]);
+    for id in [A, B, C] {
+        let node = &mut cluster.machine(id).node;
+        node.await_roster(roster.iter().copied());
+    }
+    for (one, other) in [(A, B), (A, C), (B, C)] {
+        cluster.connect(one, other);
+    }
+    cluster.advance(4 * SECOND);
+}
+
+#[test]
+fn a_group_whose_members_depend_on_the_cluster_version_waits_for_it() {
+    // With `--start-empty`, a node has no roster.
+    for (group, roster) in [(US, &[A, B, C][..]), (RegionId::ALL, &[A, B, C]), (US, &[])] {
+        let mut cluster = without_version(group);
+        start_with_roster(&mut cluster, roster);
+        assert_eq!(cluster.leader(), None, "{group:?} {roster:?}");
+
+        cluster.layout.cluster_version = CLUSTER_VERSION_MIN;
+        place_only_replica(&mut cluster, group, B);
+        for id in [A, B, C] {
+            cluster.input(id, Input::Layout(Box::new(cluster.layout_of(id))));
+        }
+        cluster.advance(4 * SECOND);
+        assert_eq!(cluster.leader(), Some(B));
+        cluster.must_put(C, "k", "v");
+    }
+}
+
+#[test]
+fn a_region_that_begins_alone_does_not_wait_for_the_cluster_version() {
+    let mut cluster = without_version(US);
+    cluster.place(EU, &[D]);
+    start_with_roster(&mut cluster, &[]);
+    assert_eq!(cluster.leader(), Some(A));
+}
+
+#[test]
+fn the_metadata_does_not_wait_for_the_cluster_version() {
+    let mut cluster = without_version(US);
+    let keyspace = cluster.layout.keyspaces[&PARTITION.keyspace].clone();
+    cluster.layout.keyspaces.insert(METADATA, keyspace);
+    start_with_roster(&mut cluster, &[A, B, C]);
+
+    cluster.keyspace = METADATA;
+    cluster.must_put(B, "topology", "first");
 }

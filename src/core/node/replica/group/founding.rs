@@ -87,7 +87,7 @@ impl Replica {
         let context = step.context;
         if context.config.lost.contains(&self.partition)
             || context.awaits_witnesses(self.partition)
-            || context.awaits_replication(self.partition)
+            || context.awaits_placement(self.partition)
             || context.has_lost_data(self.partition, &self.applied.state)
         {
             return false;
