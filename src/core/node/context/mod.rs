@@ -327,7 +327,12 @@ impl Context {
     }
 
     pub(super) fn may_lead(&self) -> bool {
-        self.disk_space == DiskSpace::Enough && !self.is_outpaced && !self.is_stopping
+        !self.must_hand_over() && !self.is_outpaced
+    }
+
+    /// Whether any voter that may lead is a better leader than this node. A node that is only outpaced needs a faster one.
+    pub(super) fn must_hand_over(&self) -> bool {
+        self.disk_space > DiskSpace::Enough || self.is_stopping
     }
 }
 

@@ -15,6 +15,7 @@ mod growth;
 mod handicaps;
 mod hang_ups;
 mod idle;
+mod leaders;
 mod limits;
 mod logs;
 mod lost;

@@ -80,7 +80,8 @@ impl Replica {
         }
     }
 
-    /// Hands over if a replica that the layout prefers is fit.
+    /// Hands over if a replica that the layout prefers is fit. A node that [must hand over](Context::must_hand_over) prefers all others:
+    /// it may have been elected in that state, or have found no successor at first.
     pub(crate) fn transfer_to_preferred_leader(&mut self, step: &mut StepContext<'_>) {
         let (now, context, leader) = (step.clocks.time, step.context, self.leader());
         let layout = &context.config.layout;
@@ -111,10 +112,11 @@ impl Replica {
         if is_fresh || must_stay || !step.services.may_transfer() {
             return;
         }
+        let must_hand_over = context.must_hand_over();
         let is_stable = |node: &NodeId| {
             let neighbour = context.neighbours.get(node);
             neighbour.is_some_and(|neighbour| now.since(neighbour.stable_since) > STABLE_AFTER)
-                && !context.disk_delay(*node).is_slow()
+                && (must_hand_over || !context.disk_delay(*node).is_slow())
                 && self
                     .handover
                     .failed
@@ -127,12 +129,12 @@ impl Replica {
             .colocation
             .host_of(self.partition, now, layout);
         let members = layout.members(self.partition).iter().copied();
-        let preferred =
-            host.into_iter()
-                .chain(members)
-                .take(if is_strong { usize::MAX } else { 1 });
-        let mut preferred = preferred
-            .take_while(|node| *node != layout.me)
+        let considers_all = is_strong || must_hand_over;
+        let mut preferred = host
+            .into_iter()
+            .chain(members)
+            .take(if considers_all { usize::MAX } else { 1 })
+            .take_while(|node| must_hand_over || *node != layout.me)
             .filter(is_stable);
         let Some(successor) = preferred.find_map(|node| self.fit_to_lead(node, now, context))
         else {
