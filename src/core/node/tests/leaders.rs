@@ -50,3 +50,19 @@ fn a_leader_with_a_low_disk_stays_until_a_follower_has_room() {
     cluster.advance(5 * SECOND);
     assert_eq!(cluster.leader(), Some(follower));
 }
+
+#[test]
+fn the_only_survivor_counts_as_a_leader_only_if_it_is_the_only_replica() {
+    for (replicas, leading) in [(&[A, B, C][..], 0), (&[A], 1)] {
+        let mut cluster = Cluster::down(&[A, B, C]);
+        cluster.place(US, replicas);
+        cluster.start_all(&[A, B, C]);
+        cluster.advance(4 * SECOND);
+        assert_eq!(cluster.view_of(A).leading, 1);
+
+        cluster.stop(B);
+        cluster.stop(C);
+        cluster.advance(3 * SECOND);
+        assert_eq!(cluster.view_of(A).leading, leading, "{replicas:?}");
+    }
+}
