@@ -24,6 +24,7 @@ mod privacy;
 mod report;
 mod serve;
 mod topology;
+mod waits;
 
 use std::io::{self, IsTerminal as _, Write};
 use std::process::ExitCode;

@@ -3,6 +3,7 @@
 //! Parses the topology of a cluster, and computes which nodes have replicas of which partition. `ARCHITECTURE.md` has the layers.
 
 mod access;
+mod apply;
 mod assignment;
 mod file;
 pub mod healing;
@@ -15,6 +16,7 @@ mod tests;
 pub mod units;
 
 pub use access::{AccessToken, InvalidRevocationId, Permission, Revocation, RevocationId};
+pub use apply::{Facts, MetadataChange};
 pub use assignment::replicas::Placement;
 pub use assignment::strong::RegionLoss;
 pub use file::defaults::KeyspaceDefaults;
@@ -36,6 +38,6 @@ pub use revision::keyspaces::{
     KeyspaceChange, first_ids, keep_keyspaces, keyspace_options, with_kept_defaults,
 };
 pub use revision::layout::{METADATA_KEY, layout};
-pub use revision::lost::LostNodes;
+pub use revision::lost::{ForcedRemoval, LostNodes};
 pub use revision::scope::{Outstanding, Scope};
 pub use revision::{ChangeEntry, ChangeError, DroppedKeyspace, Revision, StoredError};

@@ -30,4 +30,4 @@ pub use disk::{
 pub use memory::CacheSize;
 pub use open::{StoreFiles, StoreOptions, WhenDamaged, remember_strong};
 pub use threads::{Cores, OnFailure, abort};
-pub use workers::{PurgeStep, ScrubStats, SetAside, Store, StoreStats};
+pub use workers::{ScrubStats, Store, StoreStats};

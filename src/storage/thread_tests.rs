@@ -12,6 +12,7 @@ use sterna_core::evaluation::{
 };
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
 use sterna_core::state::KeyTime;
+use sterna_core::state::purge::SetAside;
 use sterna_core::{
     CLUSTER_VERSION, ColumnFamily, Command, KeyspaceId, KeyspaceKind, Memory, Origin, PartitionId,
     Read, RegionId, Rules, Slot, Span, Timestamp, Write, WriteOp,
@@ -21,7 +22,7 @@ use tokio::sync::mpsc::Receiver;
 use super::tests::{options, seeded_rng, start, wait_until};
 use crate::open::{IDENTITY, StoreOptions, WhenDamaged};
 use crate::threads::Cores;
-use crate::workers::{SetAside, Store};
+use crate::workers::Store;
 
 pub(super) const ORIGIN: Origin = Origin {
     region: RegionId(1),

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::wait::Wait;
 use crate::{Blob, StageTotals};
 
 /// Every response that is an error.
@@ -332,6 +333,9 @@ pub struct TopologyState<History> {
     pub unsettled: BTreeMap<String, usize>,
     /// Nodes that have not reported since the change.
     pub waiting_for: Vec<String>,
+    /// What the change or the growth waits for.
+    #[serde(default)]
+    pub waits: Vec<Wait>,
     /// The name of the caller, as it would be in the history. `None` if access is not controlled.
     pub caller: Option<String>,
     /// Partitions led by this node whose replicas are not yet where they belong.

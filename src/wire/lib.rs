@@ -18,6 +18,7 @@ mod stages;
 pub mod status;
 pub mod text;
 mod time;
+pub mod wait;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;

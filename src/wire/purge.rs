@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::wait::Wait;
+
 /// The purges of a cluster. Their ids rise.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Purges {
@@ -42,7 +44,7 @@ pub struct PurgeProgress {
     /// How much of the stage is done.
     pub percent: u64,
     /// What it waits for.
-    pub waiting: Vec<PurgeWait>,
+    pub waiting: Vec<Wait>,
 }
 
 /// The stages of a purge, in their order.
@@ -56,17 +58,6 @@ pub enum PurgeStage {
     Logs,
     /// The nodes replace their older files.
     Files,
-}
-
-/// A node or a region that a purge waits for.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct PurgeWait {
-    /// The name of the region. `None` for a strong keyspace, whose partitions span regions.
-    pub region: Option<String>,
-    /// The name of the node, unless it waits for the region as a whole.
-    pub node: Option<String>,
-    /// A sentence for people, which names the node or the region.
-    pub message: String,
 }
 
 /// A purge that its `nodes` have completed.

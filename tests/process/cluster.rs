@@ -10,10 +10,8 @@ use sterna_core::{
     CLUSTER_VERSION, CLUSTER_VERSION_MIN, Consistency, KeyspaceId, Operation, Outcome, Refusal,
     Unavailable, Write, WriteOp,
 };
-use sterna_placement::METADATA_KEY;
-use sterna_server::node::{
-    ClientWrites, Handle, MetadataChange, NotReady, Subscriber, stored_revision,
-};
+use sterna_placement::{METADATA_KEY, MetadataChange};
+use sterna_server::node::{ClientWrites, Handle, NotReady, Subscriber, stored_revision};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::harness::in_process::{Cluster, request};
@@ -217,7 +215,7 @@ async fn an_upgrade_is_finished_only_when_all_nodes_are_there() {
             cluster_version,
         };
         let node = cluster.handle("us-1");
-        node.change_metadata(change, "ada".to_owned(), false).await
+        sterna_control::change_metadata(&node, change, "ada".to_owned(), false).await
     };
     cluster.stop("eu-1").await;
     until("us-1 notices that eu-1 is down", async || {

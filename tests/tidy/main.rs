@@ -172,7 +172,12 @@ fn pure_modules_are_pure() {
     });
     // These futures have no runtime, and wait only for what their caller gives them. The simulators poll them by hand.
     let may_await = |path: &str| {
-        path.starts_with("src/tables/coordinator/") || path.starts_with("src/tables/operations/")
+        let folders = [
+            "src/control/",
+            "src/tables/coordinator/",
+            "src/tables/operations/",
+        ];
+        folders.iter().any(|it| path.starts_with(it))
     };
     let wrong: Vec<String> = IMPURE
         .iter()

@@ -39,7 +39,7 @@ fn missing_in(package: &str, sources: &str) -> Vec<String> {
         }
         let is_test = file
             .split('/')
-            .any(|part| matches!(part, "tests" | "tests.rs" | "fake.rs"));
+            .any(|part| matches!(part, "tests" | "tests.rs" | "fake"));
         if is_test || !file.ends_with(".rs") {
             continue;
         }

@@ -14,13 +14,12 @@ use tokio::time::Instant;
 
 use super::progress::Progress;
 use super::time;
+use crate::cli::waits;
 
 const PATH: &str = "/v1/purges";
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// The command outlasts a restart of its node, if that takes no longer.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
-/// A line of progress names so many of the things that a purge waits for.
-const SHOWN_WAITS: usize = 3;
 
 /// Remove all that was deleted, overwritten or has expired from the files of all nodes.
 ///
@@ -117,7 +116,7 @@ pub(super) async fn purge(
             return Err(CommandError::Negative("the purge was cancelled".to_owned()));
         };
 
-        let mut text = describe(&running.progress);
+        let mut text = waits::line(stage(&running.progress), &running.progress.waiting);
         if running.id < id {
             text = format!("an earlier purge must end first: {text}");
         }
@@ -156,29 +155,12 @@ fn stage(progress: &PurgeProgress) -> String {
     format!("stage {number} of 3, {what}, {} %", progress.percent)
 }
 
-/// One line, with the first few things that the purge waits for.
-fn describe(progress: &PurgeProgress) -> String {
-    let shown = progress.waiting.iter().take(SHOWN_WAITS);
-    let more = progress.waiting.len().saturating_sub(SHOWN_WAITS);
-
-    let mut parts = vec![stage(progress)];
-    parts.extend(shown.map(|it| it.message.clone()));
-    parts.extend((more > 0).then(|| format!("and {more} more")));
-    parts.join("; ")
-}
-
 fn write_status(out: &mut dyn Write, purges: &Purges) -> Result<()> {
     if let Some(running) = &purges.running {
         let began = time(running.began_ms);
-        writeln!(
-            out,
-            "A purge has been running since {began}: {}.",
-            stage(&running.progress)
-        )?;
-
-        for wait in &running.progress.waiting {
-            writeln!(out, "  {}", wait.message)?;
-        }
+        let stage = stage(&running.progress);
+        let heading = format!("A purge has been running since {began}: {stage}.");
+        writeln!(out, "{}", waits::list(heading, &running.progress.waiting))?;
     } else {
         writeln!(out, "No purge is running.")?;
     }

@@ -14,8 +14,8 @@ use sterna_command::table::write;
 use sterna_command::text_file::read_text;
 use sterna_command::{CommandError, Exit, Result};
 use sterna_core::{Duration, Wall};
+use sterna_placement::Topology;
 use sterna_placement::migrate::lift_text;
-use sterna_placement::{ALL_REGIONS, Topology};
 use sterna_wire::Utc;
 use tokio::time::Instant;
 
@@ -25,6 +25,7 @@ use super::outdated::{NEEDS_FOUNDED_MAX, with_epoch, with_founded};
 use super::paused::paused_copies;
 use super::plan::Plan;
 use crate::cli::admin::unconfirmed::check_confinement;
+use crate::cli::waits;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a waiting command asks whether copies are paused. The answer needs a report from each node.
@@ -407,7 +408,9 @@ pub(super) async fn wait_until(
             paused_at = Instant::now();
         }
 
-        let text = [&[progress(&now)][..], &paused].concat().join("\n");
+        let text = [&[waits::line(stage(&now), &waits::of(&now))][..], &paused]
+            .concat()
+            .join("\n");
         if bar.is_hidden() && text != last_text {
             writeln!(out, "{text}")?;
             out.flush()?;
@@ -434,37 +437,8 @@ pub(super) async fn await_all_nodes(client: &Client, now: &CurrentTopology) {
     }
 }
 
-/// What holds up the last change.
-fn progress(now: &CurrentTopology) -> String {
-    let regions = now.unsettled.iter();
-    let mut parts: Vec<String> = regions
-        .map(|(region, count)| match region.as_str() {
-            ALL_REGIONS => format!(
-                "{count} partitions of strong keyspaces ({})",
-                strong_keyspaces(now)
-            ),
-            _ => format!("{count} partitions in {region}"),
-        })
-        .collect();
-    if parts.is_empty() {
-        return format!("change {}: in progress", now.epoch);
-    }
-    if !now.waiting_for.is_empty() {
-        parts.push(format!("a report from {}", now.waiting_for.join(", ")));
-    }
-
-    let text = format!("change {}: waiting for {}", now.epoch, parts.join(", "));
-    if now.unsettled.keys().eq([ALL_REGIONS]) {
-        return format!("{text}; if this lasts, see `sterna status`");
-    }
-    text
-}
-
-fn strong_keyspaces(now: &CurrentTopology) -> String {
-    let topology = parse_stored(&now.text);
-    let keyspaces = topology.into_iter().flat_map(|it| it.keyspaces);
-    let names = keyspaces.filter(|it| it.is_strong).map(|it| it.name);
-    Vec::from_iter(names).join(", ")
+fn stage(now: &CurrentTopology) -> String {
+    format!("change {}: in progress", now.epoch)
 }
 
 async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exit> {
@@ -478,6 +452,7 @@ async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<E
             "moving": now.unsettled.values().sum::<usize>(),
             "unsettled": now.unsettled,
             "waiting_for": now.waiting_for,
+            "waits": now.waits,
             "growth": now.growth,
         });
         writeln!(out, "{status}")?;
@@ -490,7 +465,7 @@ async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<E
             "keyspace {} grows to {} partitions: {}",
             growth.keyspace,
             growth.partitions,
-            super::grow::progress(growth)
+            waits::list(super::grow::stage(growth), &waits::of(&now))
         )?;
     } else if is_complete {
         writeln!(
@@ -499,7 +474,7 @@ async fn status(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<E
             now.epoch
         )?;
     } else {
-        writeln!(out, "{}", progress(&now))?;
+        writeln!(out, "{}", waits::list(stage(&now), &waits::of(&now)))?;
         for line in paused_copies(client).await {
             writeln!(out, "{line}")?;
         }

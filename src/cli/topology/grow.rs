@@ -15,6 +15,7 @@ use sterna_wire::json::{GrowthPlan, GrowthState};
 use super::change::{POLL_INTERVAL, await_all_nodes};
 use super::keyspace::{causal_scope, path, post};
 use super::plan::ask;
+use crate::cli::waits;
 
 #[derive(Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
@@ -161,7 +162,7 @@ impl GrowArgs {
             .unwrap_or_else(|_| ProgressStyle::default_bar());
         let bar = ProgressBar::new(100).with_style(style);
         while let Some(growth) = self.growth(&now, partitions) {
-            let text = progress(growth);
+            let text = waits::line(stage(growth), &waits::of(&now));
             if bar.is_hidden() && text != bar.message() {
                 writeln!(out, "{text}")?;
                 out.flush()?;
@@ -178,8 +179,8 @@ impl GrowArgs {
 }
 
 /// What a growth is doing.
-pub(super) fn progress(growth: &GrowthState) -> String {
-    let stage = match growth.percent {
+pub(super) fn stage(growth: &GrowthState) -> String {
+    match growth.percent {
         _ if growth.is_closed => "switching, clients wait".to_owned(),
         _ if growth.closings > 0 => format!(
             "attempt {} to switch took too long; regions that reach the home region serve clients again",
@@ -188,14 +189,7 @@ pub(super) fn progress(growth: &GrowthState) -> String {
         None => "waiting for a report from the new partitions".to_owned(),
         Some(100) => "copying the latest changes".to_owned(),
         Some(percent) => format!("copied {percent} %"),
-    };
-    if growth.waiting_for.is_empty() {
-        return stage;
     }
-    format!(
-        "{stage}; the switch needs these nodes, which cannot be reached: {}",
-        growth.waiting_for.join(", ")
-    )
 }
 
 /// What a growth changes for a keyspace that has `count` partitions.

@@ -7,9 +7,7 @@ mod copier;
 
 use crate::model::time::micros;
 use crate::node::Layout;
-use crate::{
-    Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Timestamp, Wall,
-};
+use crate::{Consistency, Data, Duration, KeyspaceId, Operation, Outcome, RegionId, Request, Wall};
 
 pub use crate::node::Growth;
 pub use crate::state::growth::{
@@ -51,25 +49,6 @@ impl Growth {
         requests.collect()
     }
 
-    /// Asks each parent in each region to answer when the other regions have its changes. The switch needs the same, while clients wait.
-    pub fn replication_probes(self, layout: &Layout) -> Vec<Request> {
-        let source = layout.keyspaces.get(&self.source).into_iter();
-        let parents = source.flat_map(|it| it.replicas.values()).zip(0..);
-
-        let mut probes = Vec::new();
-        for (regions, index) in parents.filter(|(regions, _)| regions.len() > 1) {
-            for &region in regions.keys() {
-                let operation = Operation::AwaitReplication {
-                    index,
-                    after: Timestamp::ZERO,
-                    regions: regions.keys().copied().filter(|it| *it != region).collect(),
-                };
-                probes.push(request_of(self.source, Some(region), operation));
-            }
-        }
-        probes
-    }
-
     /// Whether a child is ready for the next stage, by its answer to a [survey](Self::survey) that began at `now`.
     pub fn is_ready(self, outcome: Outcome, now: Wall) -> bool {
         Progress::of(outcome).is_some_and(|child| {
@@ -107,14 +86,7 @@ fn request(
     region: Option<RegionId>,
     what: GrowthRequest,
 ) -> Request {
-    request_of(
-        keyspace,
-        region,
-        Operation::Growth(partition, Box::new(what)),
-    )
-}
-
-fn request_of(keyspace: KeyspaceId, region: Option<RegionId>, operation: Operation) -> Request {
+    let operation = Operation::Growth(partition, Box::new(what));
     Request {
         region: region.filter(|it| *it != RegionId::ALL),
         ..Request::new(keyspace, operation, Consistency::Regional)

@@ -46,6 +46,10 @@ pub enum Feature {
     HealingByDefault,
     /// New keyspaces are placed evenly.
     EvenByDefault,
+    /// The revision names the nodes that a forced change has left running, so the controller can give them up after any restart.
+    StoredRemovals,
+    /// Nodes answer the controller with a short report. Before, it must ask for that of the console.
+    BriefReports,
 }
 
 impl Feature {
@@ -69,6 +73,8 @@ impl Feature {
             | Self::EncryptedVolumes
             | Self::HealingByDefault
             | Self::EvenByDefault
+            | Self::StoredRemovals
+            | Self::BriefReports
             | Self::QuestionLane => 12,
         }
     }

@@ -258,6 +258,11 @@ impl Node {
                     .with_tracking(|tracking, node| tracking.set_own(keyspaces, node));
                 self.dirty.extend(self.replicas.keys());
             }
+            Input::PurgeLogs(id, indexes) => {
+                let unpurged = self.purge_logs(&indexes);
+                self.services.outputs.push(Output::LogsPurged(id, unpurged));
+            }
+            Input::AbandonArchives(nodes) => self.abandon_archives_for(&nodes),
             Input::Stopping => {
                 self.context.is_stopping = true;
                 self.transfer_leaderships(clocks.time);

@@ -67,6 +67,34 @@ pub struct Leftovers {
     pub log_starts: BTreeMap<Origin, u64>,
 }
 
+/// How far the purge of a store is.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PurgeStep {
+    /// It replaces the write-ahead log and the journal.
+    #[default]
+    Logs,
+    /// It rewrites the tables, and has done so many percent.
+    Tables(u64),
+    /// The next step does not fit on the disk.
+    AwaitsSpace,
+    /// A copy, a backlog or a scrub still reads old tables, or another replica needs old log entries.
+    AwaitsReaders,
+    /// A file cannot be listed or deleted. It tries again.
+    Failed(String),
+    /// No file has such data any more.
+    Done,
+}
+
+/// What a purge does with a store that was set aside.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SetAside {
+    /// It deletes the store.
+    Delete,
+    /// It leaves the store, which then counts as a foreign file.
+    Keep,
+}
+
 impl Leftovers {
     /// Whether the change logs name none of these changes any more.
     pub fn has_truncated(&self, changes: &VersionVector) -> bool {

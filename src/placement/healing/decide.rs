@@ -21,8 +21,6 @@ const RESERVE_FACTOR: u64 = 2;
 /// A change that the cluster makes by itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
-    /// Ends the growth of a keyspace, because this node is down. A growth waits for all nodes, and the other steps wait for the growth.
-    AbortGrowth(NodeId),
     /// Other nodes get the replicas of this one.
     PutOut(NodeId),
     /// Takes the first node in and puts the second out, at once. Neither step is possible by itself, because the first node is the only
@@ -35,17 +33,14 @@ pub enum Step {
 impl Step {
     /// The node that the step is about. Of an exchange, it is the one that comes in.
     pub fn node(self) -> NodeId {
-        let (Self::AbortGrowth(node)
-        | Self::PutOut(node)
-        | Self::Exchange(node, _)
-        | Self::TakeIn(node)) = self;
+        let (Self::PutOut(node) | Self::Exchange(node, _) | Self::TakeIn(node)) = self;
         node
     }
 
     fn takes_in(self) -> Option<NodeId> {
         match self {
             Self::Exchange(node, _) | Self::TakeIn(node) => Some(node),
-            Self::AbortGrowth(_) | Self::PutOut(_) => None,
+            Self::PutOut(_) => None,
         }
     }
 }
@@ -77,8 +72,10 @@ pub enum Obstacle {
     Probation(Duration),
     /// It has returned, but does not answer, is stopping, or lacks the latest topology.
     Unfit,
-    /// A keyspace is growing.
+    /// It has returned, and can wait until the growth of a keyspace has ended.
     Growth,
+    /// The replicas of this node are due to be replaced, but a keyspace is growing, and waits for all nodes. The growth must be aborted.
+    GrowthAwaits(NodeId),
     /// This node lacks the disk space for what it would copy.
     NoSpace(NodeId),
     /// The topology has no leader in the home region, or that has not answered.
@@ -94,6 +91,16 @@ impl Census<'_> {
     pub fn next_step(&self, now_ms: u64) -> Option<Step> {
         let nodes = self.topology.nodes();
         nodes.filter_map(|it| self.plan(it, now_ms)?.ok()).min()
+    }
+
+    /// A dead node whose replicas can be replaced only if the growth of a keyspace is aborted.
+    pub fn node_awaited_by_growth(&self, now_ms: u64) -> Option<NodeId> {
+        self.topology.nodes().find_map(|node| {
+            let Err(Obstacle::GrowthAwaits(dead)) = self.plan(node, now_ms)? else {
+                return None;
+            };
+            Some(dead)
+        })
     }
 
     /// What should happen to a node, or why it cannot yet. `None` if the node is in and up, or if it is leaving anyway.
@@ -188,7 +195,7 @@ impl Census<'_> {
             };
             let dead = dead.ok_or(Obstacle::Growth)?;
             self.check_home()?;
-            return Ok(Step::AbortGrowth(dead));
+            return Err(Obstacle::GrowthAwaits(dead));
         }
 
         if let Some(id) = self.unfounded_group(step) {

@@ -19,5 +19,5 @@ pub use census::{Census, Group, GroupId};
 pub use decide::{Obstacle, Step};
 pub use met_regions::{FileIdentity, MetRegions, NOTE_EVERY};
 pub use observer::{Contact, OBSERVE_EVERY, Observer, Testimony};
-pub use stop::Need;
+pub use stop::{Need, Refusal};
 pub use stop_queue::{RESERVED_FOR, StopQueue, StopTickets, StopVerdict};

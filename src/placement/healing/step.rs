@@ -12,7 +12,7 @@ impl Revision {
     /// The next revision, after a step that a [`Census`](super::Census) of this one has decided.
     ///
     /// # Errors
-    /// The topology lacks the node, or there is no growth to abort.
+    /// The topology lacks the node.
     pub fn heal(&self, step: Step, at_ms: u64) -> Result<Self, ChangeError> {
         let topology = Topology::parse("topology", &self.text)?;
         let name = |node: NodeId| {
@@ -27,14 +27,6 @@ impl Revision {
 
         let mut next = self.clone();
         let changes = match step {
-            Step::AbortGrowth(dead) => {
-                let growth = self.growth.as_ref().ok_or(ChangeError::Same)?;
-                let why = format!(
-                    "node {} is down, and its replicas must be replaced",
-                    name(dead)?
-                );
-                return self.abort_growth(growth.began, &why, entry);
-            }
             Step::PutOut(dead) => vec![next.put_out(name(dead)?, at_ms)],
             Step::Exchange(returned, dead) => vec![
                 next.take_in(name(returned)?, at_ms),

@@ -23,6 +23,34 @@ pub enum Need {
     OtherStop,
 }
 
+/// Why a node may not stop. It names nothing, because anybody may ask.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// So many partitions would fail for this cause, which is the gravest that any has.
+    Needed(Need, usize),
+    /// So many partitions have fewer than three replicas. Waiting does not change that.
+    Unreplicated(usize),
+    /// Another node has asked first.
+    Queued,
+}
+
+impl Refusal {
+    /// Sums up the groups that need a node.
+    pub fn of<'a>(needs: impl Iterator<Item = (&'a GroupId, &'a Group, Need)>) -> Option<Self> {
+        let (few, others): (Vec<_>, Vec<_>) = needs.partition(|(_, it, _)| it.is_unreplicated());
+        let needs = others.iter().map(|(_, _, need)| *need);
+
+        match needs.clone().min() {
+            Some(gravest) => {
+                let count = needs.filter(|it| *it == gravest).count();
+                Some(Self::Needed(gravest, count))
+            }
+            None if few.is_empty() => None,
+            None => Some(Self::Unreplicated(few.len())),
+        }
+    }
+}
+
 /// The least disk space with which the remaining replicas of a group serve as well as the group does now.
 #[derive(Clone, Copy)]
 struct SpaceNeeded {

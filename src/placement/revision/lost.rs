@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use sterna_core::NodeId;
 use toml::{Table, Value};
 
@@ -25,6 +26,36 @@ pub struct LostNodes {
     pub down: BTreeSet<NodeId>,
     /// Those that answer, but whose region is stuck.
     pub running: BTreeSet<NodeId>,
+}
+
+/// The leaving nodes that a forced change has left running, so that they hand over their data. They are given up if their region gets stuck.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForcedRemoval {
+    /// Their names.
+    pub leaving: BTreeSet<String>,
+    /// The author of the change.
+    pub by: String,
+}
+
+impl ForcedRemoval {
+    /// The removal of the nodes that are leaving in a revision. `None` if there are none.
+    ///
+    /// # Errors
+    /// A text is damaged, or of another release.
+    pub fn of(revision: &Revision, by: String) -> Result<Option<Self>, ChangeError> {
+        let leaving = BTreeSet::from_iter(revision.leaving()?.map(|node| node.name));
+        Ok((!leaving.is_empty()).then_some(Self { leaving, by }))
+    }
+
+    /// Whether it still holds in a later revision. If other nodes leave there, they do so by a change that nobody has forced.
+    ///
+    /// # Errors
+    /// A text is damaged, or of another release.
+    pub fn holds_in(&self, revision: &Revision) -> Result<bool, ChangeError> {
+        let leaving = BTreeSet::from_iter(revision.leaving()?.map(|node| node.name));
+        Ok(!leaving.is_empty() && leaving.is_subset(&self.leaving))
+    }
 }
 
 impl LostNodes {
@@ -93,6 +124,26 @@ impl Revision {
         revision
             .with_entry(ChangeEntry { changes, ..entry })
             .give_up(lost)
+    }
+
+    /// The next revision, in which the removal of the leaving nodes is forced. It is this one if that is so already, or if none leave.
+    ///
+    /// # Errors
+    /// A text is damaged, or of another release.
+    pub fn force_removal(&self, entry: ChangeEntry) -> Result<Self, ChangeError> {
+        let removal = ForcedRemoval::of(self, entry.by.clone())?;
+        let Some(removal) = removal.filter(|_| self.forced_removal.is_none()) else {
+            return Ok(self.clone());
+        };
+
+        let names = Vec::from_iter(removal.leaving.iter().map(String::as_str));
+        let changes = vec![format!("force the removal of {}", names.join(", "))];
+        let next = Self {
+            epoch: self.epoch + 1,
+            forced_removal: Some(removal),
+            ..self.clone()
+        };
+        Ok(next.with_entry(ChangeEntry { changes, ..entry }))
     }
 
     fn names_of(&self, leaving: &BTreeSet<NodeId>) -> Result<Vec<String>, ChangeError> {

@@ -33,6 +33,7 @@ use crate::{
 use addresses::{keep_addresses, move_nodes};
 use announcements::Announcements;
 use kept_defaults::KeptDefaults;
+use lost::ForcedRemoval;
 use records::NodeRecord;
 use scope::Scope;
 
@@ -93,6 +94,9 @@ pub struct Revision {
     /// Tells the machine that runs a node from those that it has replaced.
     #[serde(default, skip_serializing_if = "Announcements::is_empty")]
     pub announcements: Announcements,
+    /// The leaving nodes that a forced change has left running. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced_removal: Option<ForcedRemoval>,
 }
 
 /// Why a stored revision cannot be read.
@@ -187,6 +191,7 @@ impl Revision {
             created_at_ms: BTreeMap::new(),
             healing: BTreeMap::new(),
             announcements: Announcements::default(),
+            forced_removal: None,
         })
     }
 

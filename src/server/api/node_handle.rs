@@ -1,24 +1,21 @@
 //! The interface of a node for the API: [`Handle`] in production, a node in memory in tests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sterna_consensus::LogIndex;
-use sterna_core::node::{Publication, Topic, TopicKind, UnpurgedReplicas, View};
+use sterna_control::{NoAnswer, TopologyChangeError};
+use sterna_core::node::{Publication, Topic, TopicKind, View};
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, Request, Wall};
 use sterna_placement::healing::Testimony;
 use sterna_placement::membership::{ClusterId, Split};
-use sterna_placement::{Revision, Topology};
-use sterna_storage::{PurgeStep, ScrubStats, SetAside};
+use sterna_placement::{MetadataChange, Revision, Topology};
+use sterna_storage::ScrubStats;
 
 use crate::node::{
-    Account, ChangeProgress, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, MetadataChange,
-    NoAnswer, NodeStats, NotReady, Outage, PartitionDigest, PeerAnswer, SharedClientStatus,
-    Subject, Subscriber, TopologyChangeError, Trackers,
+    Account, ClientWrites, Handle, IncomingQuestion, KeyspaceSizes, NodeStats, NotReady, Outage,
+    PartitionDigest, PeerAnswer, SharedClientStatus, Subject, Subscriber, Trackers,
 };
 
 /// [`Handle`] documents the methods.
@@ -33,6 +30,9 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         request: Request,
         timeout: Duration,
     ) -> impl Future<Output = Outcome> + Send;
+
+    /// The node, as the package `control` needs it.
+    fn cluster(&self) -> &dyn sterna_control::Cluster;
 
     fn is_full(&self, account: Account) -> bool;
 
@@ -100,10 +100,6 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
         None
     }
 
-    fn leads_metadata(&self, _revision: &Revision) -> bool {
-        false
-    }
-
     /// A node in memory has no certificate.
     fn key_hash(&self) -> Option<String> {
         None
@@ -112,36 +108,6 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
     fn warnings(&self) -> BTreeMap<&'static str, String>;
 
     fn scrub(&self) -> ScrubStats;
-
-    /// A node in memory has no logs and no files.
-    fn purge_logs(
-        &self,
-        _indexes: BTreeMap<PartitionId, LogIndex>,
-    ) -> impl Future<Output = Option<UnpurgedReplicas>> + Send {
-        std::future::ready(None)
-    }
-
-    fn abandon_archives_for(&self, _nodes: BTreeSet<NodeId>) {}
-
-    fn purge_files(&self, _id: u64) -> Option<PurgeStep> {
-        None
-    }
-
-    fn awaits_purge_confirmation(&self, _id: u64) -> bool {
-        false
-    }
-
-    fn confirm_purge(&self, _id: u64, _verdict: SetAside) {}
-
-    fn cancel_purges(&self, _last_id: u64) {}
-
-    fn foreign_files(&self) -> impl Future<Output = io::Result<Vec<PathBuf>>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
-
-    fn is_export_only(&self) -> bool {
-        false
-    }
 
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send;
 
@@ -188,12 +154,6 @@ pub(crate) trait NodeHandle: Clone + Send + Sync + 'static {
 
     fn revision(&self) -> Arc<Revision>;
 
-    fn change_progress(&self) -> impl Future<Output = Option<ChangeProgress>> + Send;
-
-    fn copied_percent(&self) -> impl Future<Output = Option<u64>> + Send;
-
-    fn absent_nodes(&self) -> Vec<String>;
-
     fn change_metadata(
         &self,
         change: MetadataChange,
@@ -210,6 +170,10 @@ impl NodeHandle for Handle {
         timeout: Duration,
     ) -> impl Future<Output = Outcome> + Send {
         Self::call_for(self, client, request, timeout)
+    }
+
+    fn cluster(&self) -> &dyn sterna_control::Cluster {
+        self
     }
 
     fn is_full(&self, account: Account) -> bool {
@@ -297,11 +261,7 @@ impl NodeHandle for Handle {
     }
 
     fn testimony(&self) -> Option<Testimony> {
-        Some(Self::testimony(self))
-    }
-
-    fn leads_metadata(&self, revision: &Revision) -> bool {
-        Self::leads_metadata(self, revision)
+        Some(sterna_control::testimony(self))
     }
 
     fn key_hash(&self) -> Option<String> {
@@ -314,41 +274,6 @@ impl NodeHandle for Handle {
 
     fn scrub(&self) -> ScrubStats {
         Self::scrub(self)
-    }
-
-    async fn purge_logs(
-        &self,
-        indexes: BTreeMap<PartitionId, LogIndex>,
-    ) -> Option<UnpurgedReplicas> {
-        Self::purge_logs(self, indexes).await
-    }
-
-    fn purge_files(&self, id: u64) -> Option<PurgeStep> {
-        Self::purge_files(self, id)
-    }
-
-    fn abandon_archives_for(&self, nodes: BTreeSet<NodeId>) {
-        Self::abandon_archives_for(self, nodes);
-    }
-
-    fn awaits_purge_confirmation(&self, id: u64) -> bool {
-        Self::awaits_purge_confirmation(self, id)
-    }
-
-    fn confirm_purge(&self, id: u64, verdict: SetAside) {
-        Self::confirm_purge(self, id, verdict);
-    }
-
-    fn cancel_purges(&self, last_id: u64) {
-        Self::cancel_purges(self, last_id);
-    }
-
-    async fn foreign_files(&self) -> io::Result<Vec<PathBuf>> {
-        Self::foreign_files(self).await
-    }
-
-    fn is_export_only(&self) -> bool {
-        Self::is_export_only(self)
     }
 
     fn digests(&self) -> impl Future<Output = Arc<Vec<PartitionDigest>>> + Send {
@@ -410,24 +335,12 @@ impl NodeHandle for Handle {
         Self::revision(self)
     }
 
-    async fn change_progress(&self) -> Option<ChangeProgress> {
-        Self::change_progress(self).await
-    }
-
-    async fn copied_percent(&self) -> Option<u64> {
-        Self::copied_percent(self).await
-    }
-
-    fn absent_nodes(&self) -> Vec<String> {
-        Self::absent_nodes(self)
-    }
-
     async fn change_metadata(
         &self,
         change: MetadataChange,
         by: String,
         is_forced: bool,
     ) -> Result<Revision, TopologyChangeError> {
-        Self::change_metadata(self, change, by, is_forced).await
+        sterna_control::change_metadata(self, change, by, is_forced).await
     }
 }

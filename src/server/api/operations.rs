@@ -1,16 +1,15 @@
 //! The path of an operation to the node and back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use sterna_core::growth::WAIT_MAX;
 use sterna_core::{
     Collection, Consistency, Data, Duration, Feature, Listed, Operation, Outcome, ReadWhat,
-    RegionId, Session, Time, Unavailable, Written,
+    RegionId, Session, Unavailable, Written,
 };
 use sterna_net::AdminCertificate;
-use sterna_placement::healing::StopQueue;
 use sterna_placement::{Keyspace, Topology};
 use tokio::time::Instant;
 
@@ -56,7 +55,6 @@ pub(crate) struct Api<N> {
     pub(crate) slow_log: Arc<OnceLock<Arc<dyn SlowCommands<N>>>>,
     pub(super) script_caches: Arc<ScriptCaches>,
     pub(super) table_caches: Arc<TableCaches>,
-    stop_queue: Arc<Mutex<StopQueue>>,
     started: Instant,
 }
 
@@ -85,7 +83,6 @@ impl<N: NodeHandle> Api<N> {
             slow_log: Arc::default(),
             script_caches: Arc::default(),
             table_caches: Arc::default(),
-            stop_queue: Arc::default(),
             started: Instant::now(),
         })
     }
@@ -227,18 +224,6 @@ impl<N: NodeHandle> Api<N> {
         self.started.elapsed()
     }
 
-    /// The time on a monotonic clock.
-    pub(crate) fn time(&self) -> Time {
-        Time(0).after(self.uptime())
-    }
-
-    /// This node's place among those that want to stop.
-    pub(crate) fn stop_queue(&self) -> MutexGuard<'_, StopQueue> {
-        self.stop_queue
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The metrics as Prometheus text.
     pub(crate) async fn metrics_text(&self) -> Vec<u8> {
         let sizes = self.node.keyspace_sizes().await;
@@ -250,6 +235,7 @@ impl<N: NodeHandle> Api<N> {
             stats: &self.node.stats(),
             sizes: &sizes,
             now: self.node.now(),
+            purged_until: self.node.cluster().state().purged_until(),
             uptime: self.uptime(),
             bytes_in_flight: self.budget.total(),
             expiring_tokens: &self.expiring_tokens(),

@@ -9,7 +9,6 @@ mod confinement;
 mod contention;
 mod credentials;
 mod disk_space;
-mod erasure;
 mod files;
 mod findings;
 mod flow;
@@ -20,7 +19,6 @@ mod keyspaces;
 mod links;
 mod overview;
 pub(crate) mod playground;
-pub(crate) mod purge;
 mod questions;
 mod recorder;
 mod report;
@@ -46,11 +44,10 @@ pub(crate) use adoption::{await_adoption, await_confirmation};
 pub use credentials::LastUses;
 pub(crate) use credentials::{last_uses, node_covered_by};
 pub(crate) use disk_space::{check_space_for_growth, check_space_for_limits};
-pub(crate) use erasure::erase;
 pub(crate) use files::FILES;
 pub use flow::{Flow, KeyspaceFlow, Progress, Trend};
+pub(crate) use healing::node_list;
 pub use healing::{NodeHealth, NodeList, Spares};
-pub(crate) use healing::{Refusal, node_list, refusal_to_stop};
 pub(crate) use history::history;
 pub(crate) use keyspaces::{growth_plan, keyspaces};
 pub use overview::RedisActivity;
@@ -75,9 +72,7 @@ pub(crate) struct Console<N> {
 struct State {
     recorder: Recorder,
     survey: Mutex<Survey>,
-    stop_callers: healing::StopCallers,
     keyspace_survey: Mutex<KeyspaceSurvey>,
-    purge: purge::Board,
 }
 
 impl<N: NodeHandle> Console<N> {
@@ -99,24 +94,11 @@ impl<N: NodeHandle> Console<N> {
         }
     }
 
-    /// Takes samples, answers the consoles of other nodes, and heals and purges the cluster if that is up to this node, for as long as it is polled.
+    /// Takes samples, and answers the consoles of other nodes, for as long as it is polled.
     pub(crate) async fn run(&self) {
-        let recorder = &self.state.recorder;
         let answering = questions::answer_all(self.api.clone(), &self.state);
-        let recording = recorder::record_all(self.api.clone(), recorder);
-        let catching_up = erasure::catch_up(self.api.clone());
-        tokio::join!(
-            answering,
-            recording,
-            catching_up,
-            healing::run(self),
-            purge::run(self)
-        );
-    }
-
-    /// A console with the latest topology, if this one has an older one.
-    fn refreshed(&self) -> Option<Self> {
-        Some(self.with_api(self.api.refreshed()?))
+        let recording = recorder::record_all(self.api.clone(), &self.state.recorder);
+        tokio::join!(answering, recording);
     }
 
     /// Only its nodes and replicas are meaningful.

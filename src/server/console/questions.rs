@@ -8,17 +8,16 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sterna_control::NoAnswer;
 use sterna_core::{Duration, KeyspaceId, NodeId};
 use sterna_wire::Blob;
 
-use crate::api::{Api, KeyCopy, NodeHandle};
-use crate::node::{NoAnswer, PeerAnswer, Subject};
+use crate::api::{Api, ErasureQuestion, KeyCopy, NodeHandle};
+use crate::node::{PeerAnswer, Subject};
 
 use super::confinement::Answer;
 use super::credentials::CredentialsReport;
 use super::disk_space::DiskReport;
-use super::erasure::ErasedCommands;
-use super::purge::PurgeQuestion;
 use super::report::{Report, keyspace_reports};
 use super::{Console, State};
 
@@ -41,10 +40,9 @@ pub(super) enum Question {
     DiskSpace(KeyspaceId),
     /// The node's certificate, and when it has last seen each access token.
     Credentials,
-    /// A step of a purge, or its progress.
-    Purge(PurgeQuestion),
-    /// Has the node remove erased names from its slow logs.
-    ForgetCommands(ErasedCommands),
+    /// A question of an erasure, which needs the same access to the clients of a node.
+    #[serde(untagged)]
+    Erasure(ErasureQuestion),
 }
 
 /// Asks a node for its region's copy of a key.
@@ -66,8 +64,7 @@ impl Question {
             | Self::Keyspaces
             | Self::DiskSpace(_)
             | Self::Credentials
-            | Self::Purge(_)
-            | Self::ForgetCommands(_) => None,
+            | Self::Erasure(_) => None,
         }
     }
 }
@@ -158,9 +155,8 @@ async fn answer<N: NodeHandle>(
         Question::DiskSpace(id) => without(hidden, DiskReport::new(&api.node, id).await),
         Question::Credentials => encode(&CredentialsReport::new(api)),
         Question::Key(key) => encode(&key.answer(&api.node).await?),
-        Question::Purge(question) => question.answer(api, &state.purge).await,
-        Question::ForgetCommands(erased) => {
-            erased.forget(api);
+        Question::Erasure(question) => {
+            api.on_erasure_question(&question);
             encode(&())
         }
     }

@@ -1,4 +1,6 @@
 //! What a node tells another about itself. A later release may only add fields that have a default.
+//!
+//! Below cluster version 12, the controller reads some of these fields, too: see `src/control/question.rs`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -251,7 +253,7 @@ impl Report {
             slowdown,
             catching_up,
             large_partitions,
-            testimony: testimony(api),
+            testimony: api.node.testimony(),
             expiring_tokens: api.expiring_tokens(),
             apart_from: others.map(|member| member.node).collect(),
             strong_leading: strong_leading
@@ -263,14 +265,6 @@ impl Report {
     pub(super) fn region(&self, region: RegionId) -> Option<&RegionReport> {
         self.regions.iter().find(|known| known.region == region)
     }
-}
-
-fn testimony<N: NodeHandle>(api: &Api<N>) -> Option<Testimony> {
-    let stop_tickets = api.stop_queue().tickets(api.time());
-    Some(Testimony {
-        stop_tickets,
-        ..api.node.testimony()?
-    })
 }
 
 fn contended_keys(view: &View, contention: &[RecentContention]) -> Vec<(KeyspaceId, Harm, Blob)> {

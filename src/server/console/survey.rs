@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use sterna_control::{ChangeProgress, NoAnswer, change_progress};
 use sterna_core::node::Layout;
 use sterna_core::{Duration, NodeId};
 use sterna_placement::healing::Census;
@@ -12,7 +13,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
 use crate::api::NodeHandle;
-use crate::node::{ChangeProgress, NoAnswer, PeerAnswer};
+use crate::node::PeerAnswer;
 
 use super::Console;
 use super::questions::{Question, ask};
@@ -86,7 +87,9 @@ async fn cached_if<N: NodeHandle>(
         if node.revision().unfinished.is_empty() {
             return None;
         }
-        timeout(ANSWER_TIMEOUT, node.change_progress()).await.ok()?
+        timeout(ANSWER_TIMEOUT, change_progress(node.cluster()))
+            .await
+            .ok()?
     };
     let (reports, change) = tokio::join!(reports, change);
     (survey.at_ms, survey.ended, survey.change) = (at_ms, Some(Instant::now()), change);

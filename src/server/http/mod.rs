@@ -130,6 +130,7 @@ pub(crate) async fn serve<N: NodeHandle>(
     };
     let console = Console::new(api.clone(), options.playground);
     let repairs = stop.run_until_cancelled(api.clone().repair_tables());
+    let erasures = stop.run_until_cancelled(api.clone().follow_missed_erasures());
     let http = HttpApi::new(api.clone(), &console, Arc::new(settings));
     let service = Arc::new(HttpService::new(http, stop.clone()));
     let server = HttpServer {
@@ -142,6 +143,7 @@ pub(crate) async fn serve<N: NodeHandle>(
     tokio::join!(
         for_clients,
         repairs,
+        erasures,
         stop.run_until_cancelled(console.run())
     );
     service.await_abandoned(options.limits.stop_max).await;

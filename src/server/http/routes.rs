@@ -14,7 +14,7 @@ use crate::api::{Caller, ErrorKind, NodeHandle, Privilege};
 use crate::console::{self, Visible};
 
 use super::admin::{
-    backups, caps, erasures, keyspaces, nodes, revocations, status, tokens, topology,
+    backups, caps, erasures, keyspaces, nodes, purges, revocations, status, tokens, topology,
 };
 use super::console::{compare, edit, search};
 use super::data::{batch, changes, conflicts, list, wait};
@@ -481,9 +481,9 @@ impl Route {
             Endpoint::Revoke => revocations::revoke(http, caller, body).await,
             Endpoint::Unrevoke => revocations::unrevoke(http, caller, parameter("{id}")).await,
             Endpoint::Scrub => Ok(status::scrub(api)),
-            Endpoint::Purges => Ok(json(&console::purge::status(&http.console).await?)),
-            Endpoint::Purge => Ok(json(&console::purge::request(&http.console).await?)),
-            Endpoint::CancelPurge => Ok(json(&console::purge::cancel(&http.console).await?)),
+            Endpoint::Purges => purges::status(api).await,
+            Endpoint::Purge => purges::request(api).await,
+            Endpoint::CancelPurge => purges::cancel(api).await,
             Endpoint::Erasures => erasures::list(api, caller, uri).await,
             Endpoint::Erase => erasures::erase(http, caller, name, &options, body).await,
             Endpoint::Metrics => Ok(status::metrics(&visible().api(api)).await),

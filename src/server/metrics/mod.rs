@@ -129,7 +129,6 @@ pub(crate) struct Metrics {
     pub(crate) redis_writes: Histogram,
     pub(crate) busiest: BusiestKeys,
     pub(crate) backlogs: BacklogRecorder,
-    pub(crate) last_purge: purges::LastPurge,
 }
 
 /// The state of a node at the time of a scrape.
@@ -146,6 +145,8 @@ pub(crate) struct ScrapeData<'a> {
     /// The sizes of the partitions that the node leads.
     pub(crate) sizes: &'a KeyspaceSizes,
     pub(crate) now: sterna_core::Wall,
+    /// When the last complete purge began, or the first one if none is complete.
+    pub(crate) purged_until: Option<sterna_core::Wall>,
     pub(crate) uptime: Duration,
     /// Bytes of requests and responses in flight.
     pub(crate) bytes_in_flight: usize,
@@ -224,7 +225,6 @@ impl Metrics {
             redis_writes: redis_writes?,
             busiest: BusiestKeys::new(Instant::now()),
             backlogs: BacklogRecorder::default(),
-            last_purge: purges::LastPurge::default(),
         })
     }
 
@@ -260,7 +260,7 @@ impl Metrics {
         scrape.keyspaces(data);
         scrape.spares(data);
         scrape.access(data);
-        scrape.purges(data, &self.last_purge);
+        scrape.purges(data);
         scrape.caches(data, &self.redis);
         scrape.redis(&self.redis);
         for (name, help, value) in &data.stats.values {
@@ -601,6 +601,7 @@ mod tests {
             stats,
             sizes: &KeyspaceSizes::from([(KeyspaceId::of("default"), Size { keys: 7, bytes: 90 })]),
             now: sterna_core::Wall(0),
+            purged_until: None,
             uptime: Duration::from_secs(9),
             bytes_in_flight: 0,
             expiring_tokens: &[],

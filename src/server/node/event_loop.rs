@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use sterna_core::node::{
-    ClientStatus, ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, Layout, METADATA,
-    Message, Node, Output, Report, RequestId, RoomReading, TICK,
+    ClientStatus, ClockDifferences, ClockReading, DELETE_AFTER, DiskSpace, Input, METADATA,
+    Message, Node, Output, Report, RequestId, RoomReading, TICK, UnpurgedReplicas,
 };
 use sterna_core::{Duration, KeyspaceId, NodeId, Outcome, PartitionId, Time, Unavailable};
 use sterna_net::{Lane, NetEvent};
@@ -20,7 +20,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use super::client_status::SharedClientStatus;
 use super::disk::{archive_budget, check_silence};
-use super::handle::{Call, InFlightPermit, NodeState, PartitionDigest};
+use super::handle::{Call, InFlightPermit, NodeState, Order, PartitionDigest};
 use super::outage::{Outage, OutageDetector, present_outages};
 use super::ready::{DiskShortage, space};
 use super::utilisation::{Usage, UtilisationMeter, log_colocation, processor_time};
@@ -50,7 +50,7 @@ pub(super) struct EventLoop {
     pub(super) store_events: mpsc::Receiver<Input>,
     pub(super) net_events: mpsc::Receiver<NetEvent>,
     pub(super) calls: mpsc::Receiver<Call>,
-    pub(super) layouts: mpsc::Receiver<Layout>,
+    pub(super) orders: mpsc::Receiver<Order>,
     /// Passes the messages on [`Lane::Published`] to the pub/sub task. Their permits bound the queue.
     pub(super) pubsub_events: mpsc::UnboundedSender<NetEvent>,
     pub(super) shared: Arc<NodeState>,
@@ -61,6 +61,7 @@ pub(super) struct EventLoop {
 #[derive(Default)]
 pub(super) struct LoopState {
     pending: BTreeMap<RequestId, PendingRequest>,
+    log_purges: BTreeMap<RequestId, oneshot::Sender<UnpurgedReplicas>>,
     last_request: u64,
     last_tick: Time,
     last_view: Time,
@@ -77,7 +78,7 @@ enum Event {
     Store(Input),
     Net(NetEvent),
     Call(Call),
-    Layout(Layout),
+    Order(Order),
     Tick,
     Stop,
 }
@@ -154,7 +155,7 @@ impl EventLoop {
             Some(event) = self.store_events.recv() => Event::Store(event),
             Some(event) = self.net_events.recv() => Event::Net(event),
             Some(call) = self.calls.recv(), if accepts_requests => Event::Call(call),
-            Some(layout) = self.layouts.recv() => Event::Layout(layout),
+            Some(order) = self.orders.recv() => Event::Order(order),
             () = &mut alarms.tick => Event::Tick,
         }
     }
@@ -176,6 +177,10 @@ impl EventLoop {
         }
         if now.time >= self.state.last_tick.next_multiple_of(TICK) {
             self.state.last_tick = now.time;
+            // A busy loop always has other events, which come first.
+            while let Ok(order) = self.orders.try_recv() {
+                self.on_order(now, order);
+            }
             for (peer, report) in self.shared.network.take_reports() {
                 self.node.step(now, Input::Transport(peer, report));
             }
@@ -192,7 +197,6 @@ impl EventLoop {
             self.state.last_view = now.time;
             self.publish(now);
             self.publish_outages(now.time);
-            self.shared.log_orders.serve(&mut self.node);
             let (view, network) = (self.shared.view.load(), &self.shared.network);
             self.shared.founding.on_view(now.time, &view, network);
             self.tell_membership(view.settled.epoch);
@@ -290,9 +294,23 @@ impl EventLoop {
                 drop(permit);
             }
             Event::Call(call) => self.on_request(now, call),
-            Event::Layout(layout) => self.node.step(now, Input::Layout(Box::new(layout))),
+            Event::Order(order) => self.on_order(now, order),
             Event::Tick | Event::Stop => {}
         }
+    }
+
+    fn on_order(&mut self, now: ClockReading, order: Order) {
+        let input = match order {
+            Order::Layout(layout) => Input::Layout(layout),
+            Order::PurgeLogs(indexes, reply) => {
+                self.state.last_request += 1;
+                let id = RequestId(self.state.last_request);
+                self.state.log_purges.insert(id, reply);
+                Input::PurgeLogs(id, indexes)
+            }
+            Order::AbandonArchives(nodes) => Input::AbandonArchives(nodes),
+        };
+        self.node.step(now, input);
     }
 
     fn pass_to_pubsub(&self, event: NetEvent) {
@@ -359,6 +377,12 @@ impl EventLoop {
                     self.shared.trackers.invalidate(keyspace, invalidation);
                 }
                 Output::Reply(id, outcome) => self.reply(id, outcome),
+                Output::LogsPurged(id, unpurged) => {
+                    if let Some(reply) = self.state.log_purges.remove(&id) {
+                        // The node that asks may have given up.
+                        _ = reply.send(unpurged);
+                    }
+                }
                 Output::Report(report) => log_report(&self.shared, &report),
             }
         }

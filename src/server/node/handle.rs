@@ -1,17 +1,18 @@
 //! The handle through which the HTTP server, the command `dev` and tests use a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
-use sterna_core::node::{CALLER_GRACE, Layout, METADATA, View};
+use sterna_consensus::LogIndex;
+use sterna_core::node::{CALLER_GRACE, Layout, METADATA, UnpurgedReplicas, View};
 use sterna_core::{
     CLUSTER_VERSION, Duration, KeyspaceId, NodeId, Outcome, PartitionId, RegionId, Request, Time,
     Unavailable, Wall,
 };
 use sterna_net::{Expiries, Identity, NetStats, Network, NetworkError};
-use sterna_placement::healing::Observer;
 use sterna_placement::{Revision, Topology};
 use sterna_storage::{ScrubStats, Store};
 use tokio::sync::mpsc::error::TrySendError;
@@ -20,14 +21,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::account::{Account, Dependency};
 use super::client_status::SharedClientStatus;
 use super::clock::Clock;
-use super::force::ForcedRemoval;
 use super::founding::Founding;
 use super::inquiry::Inquiries;
 use super::latency::{LatencyRecorder, LatencySummary};
 use super::membership::{SharedMembership, written_keyspace};
 use super::outage::Outage;
 use super::pubsub::PubSub;
-use super::purge::LogOrders;
 use super::quota::{Permit, Quota};
 use super::ready::{DiskShortage, NotReady};
 use super::sizes::SizeEstimates;
@@ -47,6 +46,17 @@ pub(super) struct Call {
     pub(super) client: Option<SharedClientStatus>,
 }
 
+/// Other work for the event loop, which comes from the node's own tasks.
+#[derive(Debug)]
+pub(super) enum Order {
+    Layout(Box<Layout>),
+    PurgeLogs(
+        BTreeMap<PartitionId, LogIndex>,
+        oneshot::Sender<UnpurgedReplicas>,
+    ),
+    AbandonArchives(BTreeSet<NodeId>),
+}
+
 /// State that the handles and the event loop share.
 #[derive(Debug)]
 pub(super) struct NodeState {
@@ -54,8 +64,6 @@ pub(super) struct NodeState {
     pub(super) topology: ArcSwap<Topology>,
     /// The layout that follows from `topology`.
     pub(super) layout: ArcSwap<Layout>,
-    /// The last epoch in which no child waited for a partition in [`Layout::stranded`] any more.
-    pub(super) stranded_copied_in: AtomicU64,
     /// See [`StartOptions::file`](super::StartOptions::file).
     pub(super) file: Arc<Topology>,
     pub(super) revision: watch::Sender<Arc<Revision>>,
@@ -64,9 +72,6 @@ pub(super) struct NodeState {
     pub(super) is_removed: watch::Sender<bool>,
     /// Whether the data directory is an old copy, and says so.
     pub(super) is_old_copy: watch::Sender<bool>,
-    pub(super) forced_removal: watch::Sender<ForcedRemoval>,
-    /// The cluster has a later topology that this node cannot use.
-    pub(super) is_outdated: AtomicBool,
     /// See [`StartOptions::port_offset`](super::StartOptions::port_offset).
     pub(super) port_offset: u16,
     pub(super) clock: Clock,
@@ -76,8 +81,12 @@ pub(super) struct NodeState {
     pub(super) pubsub: PubSub,
     pub(super) trackers: Arc<Trackers>,
     pub(super) inquiries: Inquiries,
-    pub(super) log_orders: LogOrders,
-    pub(super) observer: Mutex<Observer>,
+    pub(super) control: sterna_control::State,
+    pub(super) orders: mpsc::Sender<Order>,
+    /// The data directory.
+    pub(super) data: PathBuf,
+    /// Whether the node runs with `--export-only`.
+    pub(super) is_export_only: bool,
     pub(super) sizes: SizeEstimates,
     pub(super) store: Arc<Store>,
     /// Free bytes of the data directory's file system at the last check.
@@ -495,12 +504,6 @@ impl Handle {
         self.shared.revision.subscribe()
     }
 
-    pub(super) fn own_region_name(&self) -> String {
-        let topology = self.shared.topology.load();
-        let region = topology.region_of(self.shared.node);
-        region.map_or_else(String::new, |region| region.name.clone())
-    }
-
     /// The wall time of the region: the median of its nodes' clocks.
     pub fn now(&self) -> Wall {
         let offset = self.shared.region_offset.load(Ordering::Relaxed);
@@ -552,7 +555,7 @@ impl Handle {
         let topology = self.shared.topology.load();
         let limits = &topology.limits;
         let is_stopping = self.shared.is_stopping.load(Ordering::Relaxed);
-        let is_outdated = self.shared.is_outdated.load(Ordering::Relaxed);
+        let is_outdated = self.shared.control.is_outdated();
         let partitions = NotReady::Partitions {
             all: view.partitions,
             with_leader: view.with_leader,

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use sterna_control::{NoAnswer, is_for_control};
 use sterna_core::node::{Inquiry, InquiryBody, Message};
 use sterna_core::{Duration, KeyspaceId, NodeId};
 use sterna_net::Lane;
@@ -26,24 +27,26 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 const RELAY_AFTER: Duration = Duration::from_millis(100);
 
 /// What a question is about. Clients cause those about keys, and must not crowd out those on which the health of the cluster depends. So
-/// each subject has its own lane and its own queue.
+/// they have another lane, and each subject has its own queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Subject {
-    /// The nodes and their work.
+    /// The work of the [controller](sterna_control).
+    Control,
+    /// What the console shows of the nodes.
     Cluster,
     /// The keys of a keyspace.
     Keys,
 }
 
 impl Subject {
-    fn of(keyspace: Option<KeyspaceId>) -> Self {
-        keyspace.map_or(Self::Cluster, |_| Self::Keys)
-    }
-
-    fn lane(self) -> Lane {
-        match self {
-            Self::Cluster => Lane::Questions,
-            Self::Keys => Lane::Published,
+    /// The subject of a question that has arrived on a lane. Below cluster version 12, all come on the lane of clients.
+    fn of(question: &[u8], lane: Lane) -> Self {
+        if is_for_control(question) {
+            Self::Control
+        } else if lane == Lane::Questions {
+            Self::Cluster
+        } else {
+            Self::Keys
         }
     }
 }
@@ -55,17 +58,6 @@ pub struct PeerAnswer<T> {
     pub value: T,
     /// The node that relayed it.
     pub via: Option<NodeId>,
-}
-
-/// Why a question has no answer.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoAnswer {
-    /// The node is down, cut off, or too slow.
-    #[error("it does not answer")]
-    Unreachable,
-    /// The node has answered with this error.
-    #[error("{0}")]
-    Failed(String),
 }
 
 /// A question of another node, for [`Handle::answer`].
@@ -92,6 +84,7 @@ pub(super) struct Inquiries {
     last_id: AtomicU64,
     /// For each open question, the channel for its replies.
     open: Mutex<BTreeMap<u64, mpsc::Sender<Reply>>>,
+    for_control: QuestionQueue,
     about_cluster: QuestionQueue,
     about_keys: QuestionQueue,
     for_redis: QuestionQueue,
@@ -136,6 +129,7 @@ impl Inquiries {
             // Random, because a relay may still deliver answers that were meant for this node's previous process.
             last_id: AtomicU64::new(fastrand::u64(..)),
             open: Mutex::default(),
+            for_control: QuestionQueue::new(QUESTIONS_MAX),
             about_cluster: QuestionQueue::new(QUESTIONS_MAX),
             about_keys: QuestionQueue::new(QUESTIONS_MAX),
             for_redis: QuestionQueue::new(REDIS_QUESTIONS_MAX),
@@ -144,6 +138,7 @@ impl Inquiries {
 
     fn queue(&self, subject: Subject) -> &QuestionQueue {
         match subject {
+            Subject::Control => &self.for_control,
             Subject::Cluster => &self.about_cluster,
             Subject::Keys => &self.about_keys,
         }
@@ -204,7 +199,7 @@ impl Handle {
             ..inquiry
         };
 
-        let lane = Subject::of(keyspace).lane();
+        let lane = keyspace.map_or(Lane::Questions, |_| Lane::Published);
         let send = |to| shared.send_inquiry(lane, to, inquiry.clone());
 
         let began = Instant::now();
@@ -323,7 +318,7 @@ impl NodeState {
         };
         match inquiry.body {
             InquiryBody::Question(body) if target == self.node => {
-                let subject = Subject::of(inquiry.keyspace);
+                let subject = Subject::of(&body, lane);
                 self.inquiries.queue(subject).push(question(body));
             }
             InquiryBody::RedisQuestion(body) => {

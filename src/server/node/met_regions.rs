@@ -25,7 +25,7 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
 
     let (directory, started_ms) = (data.clone(), now_ms());
     match Tasks::blocking(move || read(&directory, started_ms)).await {
-        Some(Ok(regions)) => handle.observer().on_regions(regions),
+        Some(Ok(regions)) => handle.shared.control.observer().on_regions(regions),
         Some(Err(error)) => {
             tracing::warn!(%error, "cannot read the file `{NOTE_FILE}`: self-healing waits until this node has met other regions");
         }
@@ -39,7 +39,7 @@ pub(super) async fn run(handle: Handle, data: PathBuf, stop: CancellationToken) 
     while is_running {
         is_running = next_check(&handle.shared, &stop).await;
 
-        let regions = handle.observer().met_regions().clone();
+        let regions = handle.shared.control.observer().met_regions().clone();
         let now = handle.shared.clock.time();
         let is_due = regions != noted || now.since(noted_at) >= NOTE_EVERY;
 

@@ -23,6 +23,7 @@ use tokio::sync::{self, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
+use super::control;
 use super::disk;
 use super::disk_history;
 use super::event_loop::{EventLoop, LoopState};
@@ -36,7 +37,6 @@ use super::membership::files::MEMBERSHIP_FILE;
 use super::membership::{self, SharedMembership};
 use super::migrate::store_lifted_topology;
 use super::pubsub::{self, PubSub};
-use super::purge::LogOrders;
 use super::quota::{self, Quota};
 use super::sizes::{self, SizeEstimates};
 use super::stranded::{self, STRANDED_FILE, Stranded};
@@ -47,6 +47,8 @@ use super::witness;
 
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
 const STORE_EVENTS_MAX: usize = 1024;
+/// The same for the orders of the node's own tasks.
+const ORDERS_MAX: usize = 16;
 
 /// After running on a store for this time, a build may replace that store if it is damaged.
 const TRUSTED_AFTER: Duration = Duration::from_mins(10);
@@ -296,14 +298,13 @@ impl RunningNode {
         if has_version {
             network.set_version(options.revision.cluster_version);
         }
+        let (orders, new_orders) = mpsc::channel(ORDERS_MAX);
         let shared = Arc::new(NodeState {
             node: options.node,
             founding: Founding::new(has_version.then(|| report_of(&options.revision))),
             membership,
             is_removed: sync::watch::Sender::new(false),
             is_old_copy: sync::watch::Sender::new(false),
-            forced_removal: sync::watch::Sender::default(),
-            is_outdated: AtomicBool::new(false),
             revision: sync::watch::Sender::new(Arc::new(options.revision)),
             port_offset: options.port_offset,
             clock,
@@ -312,8 +313,10 @@ impl RunningNode {
             pubsub: PubSub::new(options.node),
             trackers: Trackers::new(options.node),
             inquiries: Inquiries::new(),
-            log_orders: LogOrders::default(),
-            observer: Mutex::default(),
+            control: sterna_control::State::default(),
+            orders,
+            data: data.clone(),
+            is_export_only: options.mode == StartMode::ExportOnly,
             sizes: SizeEstimates::default(),
             store: Arc::new(store),
             disk_free: AtomicU64::new(free.unwrap_or(u64::MAX)),
@@ -330,13 +333,11 @@ impl RunningNode {
             writes: LatencyRecorder::new(),
             reads: LatencyRecorder::new(),
             topology: ArcSwap::new(Arc::clone(&topology)),
-            stranded_copied_in: AtomicU64::new(0),
             layout: ArcSwap::from_pointee(layout),
             file: options.file,
         });
         // Permits limit the calls, by a `requests_max` that may rise while the node runs. An empty place in the queue takes no memory.
         let (calls, receiver) = mpsc::channel(quota::total_max(Limits::REQUESTS_MAX));
-        let (layouts, new_layouts) = mpsc::channel(1);
         #[expect(
             clippy::disallowed_methods,
             reason = "the permits of the messages limit the queue"
@@ -347,7 +348,7 @@ impl RunningNode {
             store_events,
             net_events,
             calls: receiver,
-            layouts: new_layouts,
+            orders: new_orders,
             pubsub_events,
             shared: Arc::clone(&shared),
             state: LoopState::default(),
@@ -387,17 +388,20 @@ impl RunningNode {
             tasks.stopping(),
         ));
         tasks.spawn(witness::run(handle.clone(), data.clone(), tasks.stopping()));
+        tasks.spawn(control::answer_all(handle.clone(), tasks.stopping()));
+
+        // A node that only exports must leave the cluster and its own files as they are, even if it is a Raft leader.
         if options.mode == StartMode::ExportOnly {
             let warning = Some(sterna_wire::status::EXPORT_ONLY.to_owned());
             handle.shared.set_warning("export_only", warning);
         } else {
-            let noted = super::met_regions::run(handle.clone(), data.clone(), tasks.stopping());
-            tasks.spawn(noted);
-            let watched = watch::watch(handle.clone(), data, layouts, tasks.stopping());
-            tasks.spawn(watched);
-            tasks.spawn(super::force::run(handle.clone(), tasks.stopping()));
-            tasks.spawn(super::observer::run(handle.clone(), tasks.stopping()));
-            tasks.spawn(super::growth::run(handle.clone(), tasks.stopping()));
+            tasks.spawn(super::met_regions::run(
+                handle.clone(),
+                data,
+                tasks.stopping(),
+            ));
+            tasks.spawn(watch::watch(handle.clone(), tasks.stopping()));
+            tasks.spawn(control::run(handle.clone(), tasks.stopping()));
         }
         Ok(Self {
             handle,

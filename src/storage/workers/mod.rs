@@ -23,7 +23,6 @@ mod store;
 mod wiper;
 mod writer;
 
-pub use purge_order::{PurgeStep, SetAside};
 pub use state::ScrubStats;
 pub use store::{Store, StoreStats};
 

@@ -11,12 +11,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use sterna_core::state::bounded_keys;
+use sterna_core::state::purge::{PurgeStep, SetAside};
 use sterna_core::{PartitionId, StoreError};
 use tokio::time::Instant;
 
 use super::log_thread::LogRequest;
 use super::maintenance::Maintenance;
-use super::purge_order::{PurgeStep, SetAside};
 use super::scrub::POSITION_FILE;
 use super::writer::WriteRequest;
 use crate::database::journal;

@@ -2,39 +2,11 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use sterna_core::state::purge::{PurgeStep, SetAside};
 use tokio::time::Instant;
 
 /// The work stops if nobody has asked for it for so long. That outlasts the election of another node to lead the purge.
 const ORDER_VALID_FOR: Duration = Duration::from_secs(60);
-
-/// How far the purge of a store is.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PurgeStep {
-    /// It replaces the write-ahead log and the journal.
-    #[default]
-    Logs,
-    /// It rewrites the tables, and has done so many percent.
-    Tables(u64),
-    /// The next step does not fit on the disk.
-    AwaitsSpace,
-    /// A copy, a backlog or a scrub still reads old tables, or another replica needs old log entries.
-    AwaitsReaders,
-    /// A file cannot be listed or deleted. It tries again.
-    Failed(String),
-    /// No file has such data any more.
-    Done,
-}
-
-/// What a purge does with a store that was set aside.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SetAside {
-    /// It deletes the store.
-    Delete,
-    /// It leaves the store, which then counts as a foreign file.
-    Keep,
-}
 
 /// A store that was set aside may be the only copy of live data. An order may be a minute old, so it does not suffice to delete one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

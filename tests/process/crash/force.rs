@@ -276,7 +276,7 @@ async fn force_ends_a_removal_that_a_survivor_holds_up() {
     // The forced change of an earlier release has left the same state.
     cluster.write("next.toml", without(&text, "eu"));
     cluster.spawn("apply", cluster.command("us-1", "topology apply next.toml"));
-    cluster.wait_for_log("apply", "waiting for").await;
+    cluster.wait_for_log("apply", "in progress; ").await;
 
     remove_by_force(&mut cluster, "us-1", &["eu-1"]).await;
     assert!(cluster.ended("apply").await.success());

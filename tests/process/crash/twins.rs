@@ -151,7 +151,7 @@ async fn the_new_machine_wins_if_the_node_was_removed_and_added_again() {
     cluster.set_topology(&rest.replacen("[[keyspace]]", &format!("{entry}[[keyspace]]"), 1));
     let apply = cluster.command("us-1", "topology apply topology.toml --yes");
     cluster.spawn("apply", apply);
-    cluster.wait_for_log("apply", "waiting for").await;
+    cluster.wait_for_log("apply", "in progress; ").await;
     cluster.start("us-2");
     assert!(cluster.ended("apply").await.success());
 

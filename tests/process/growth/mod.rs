@@ -207,7 +207,7 @@ async fn a_growth_needs_all_regions_can_be_aborted_and_keeps_sessions_siblings_a
     cluster.kill(&["eu-1"]);
     cluster.spawn("command", cluster.command("us-1", grow));
     cluster
-        .wait_for_log("command", "cannot be reached: eu-1")
+        .wait_for_log("command", "node eu-1 cannot be reached")
         .await;
     assert_has(
         &cluster.expect(2, "us-1", "keyspace create more"),

@@ -13,7 +13,10 @@ impl Node {
     /// Has the Raft log of each partition compacted up to an entry. Returns the replicas that may still have earlier entries or states.
     ///
     /// A partition that is not in `indexes` may still have deleted data. So its replica counts as purged only if it is empty.
-    pub fn purge_logs(&mut self, indexes: &BTreeMap<PartitionId, LogIndex>) -> UnpurgedReplicas {
+    pub(in crate::node) fn purge_logs(
+        &mut self,
+        indexes: &BTreeMap<PartitionId, LogIndex>,
+    ) -> UnpurgedReplicas {
         let layout = &self.context.config.layout;
         let mut unpurged = UnpurgedReplicas {
             epoch: layout.epoch,
@@ -39,7 +42,7 @@ impl Node {
     }
 
     /// Deletes the log entries that are archived only for these nodes, without which a purge goes on. They may have deleted data.
-    pub fn abandon_archives_for(&mut self, nodes: &BTreeSet<NodeId>) {
+    pub(in crate::node) fn abandon_archives_for(&mut self, nodes: &BTreeSet<NodeId>) {
         for replica in self.replicas.values_mut() {
             replica.abandon_archive_for(nodes);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_consensus::{LogSegment, Persist, WriteId};
+use sterna_consensus::{LogIndex, LogSegment, Persist, WriteId};
 
 use super::changed_keys::Invalidation;
 use super::client_status::ClientStatus;
@@ -12,7 +12,7 @@ use crate::evaluation::{EvalRound, RoundOutcome};
 use crate::model::codec::CodingError;
 use crate::node::cluster::{ClockDifferences, ColocationChange, DiskReading, Layout};
 use crate::node::link::TransportReport;
-use crate::node::status::{CopyPause, RestartCause};
+use crate::node::status::{CopyPause, RestartCause, UnpurgedReplicas};
 use crate::node::store::{Applied, Query, QueryAnswer, StoreOp, SyncId};
 use crate::request::{Outcome, Request};
 use crate::{KeyspaceId, NodeId, PartitionId, RegionId, SegmentId, Time, Wall};
@@ -86,6 +86,10 @@ pub enum Input {
     Utilisation(u8),
     /// From now on, clients of this node cache keys of these keyspaces.
     Tracked(BTreeSet<KeyspaceId>),
+    /// A purge wants the Raft logs compacted up to these entries. [`Output::LogsPurged`] answers with the same id.
+    PurgeLogs(RequestId, BTreeMap<PartitionId, LogIndex>),
+    /// A purge goes on without these nodes, so the log entries that are archived only for them must be deleted.
+    AbandonArchives(BTreeSet<NodeId>),
     /// The node is about to stop. It transfers its leaderships.
     Stopping,
 }
@@ -147,6 +151,8 @@ pub enum Output {
     Invalidate(KeyspaceId, Invalidation),
     /// Answer a client.
     Reply(RequestId, Outcome),
+    /// Answer [`Input::PurgeLogs`].
+    LogsPurged(RequestId, UnpurgedReplicas),
     /// Log a report for the operator.
     Report(Report),
 }

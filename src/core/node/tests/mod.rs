@@ -448,6 +448,7 @@ impl Cluster {
                 Output::Evaluate(number, _, round) => machine.rounds.push_back((number, *round)),
                 Output::Publish(publication) => self.published.push(publication),
                 Output::Invalidate(_, what) => self.invalidations.push((id, what)),
+                Output::LogsPurged(..) => panic!("no test sends `PurgeLogs`"),
                 Output::ReadSegment(id) => {
                     next.push(Input::SegmentRead(id, machine.store.segment(id)));
                 }

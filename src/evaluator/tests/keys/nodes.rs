@@ -273,7 +273,9 @@ impl Nodes {
             Output::Publish(publication) => self.published.push(publication),
             Output::Invalidate(_, invalidation) => self.invalidations.push(invalidation),
             Output::Report(report) => self.reports.push((region, report)),
-            Output::Reply(..) | Output::ReadSegment(_) => panic!("{output:?}"),
+            Output::Reply(..) | Output::ReadSegment(_) | Output::LogsPurged(..) => {
+                panic!("{output:?}")
+            }
         }
         Vec::new()
     }

@@ -172,12 +172,13 @@ fn a_growth_is_aborted_when_a_node_is_due_to_go_out() {
         }
 
         cluster.time = WAIT / 2;
-        assert_eq!(next_step(&cluster), None);
+        assert!(matches!(cluster.plan("a1"), Some(Err(Obstacle::NotDue(_)))));
         cluster.time = WAIT;
-        assert_eq!(next_step(&cluster), Some(Step::AbortGrowth(id("a1"))));
+        let awaited = Obstacle::GrowthAwaits(id("a1"));
+        assert_eq!(cluster.plan("a1"), Some(Err(awaited)));
 
-        cluster.take(Step::AbortGrowth(id("a1")));
-        assert_eq!(cluster.revision.growth, None);
+        let aborted = cluster.revision.abort_growth(1, "", ChangeEntry::default());
+        cluster.revision = aborted.unwrap();
         assert_eq!(next_step(&cluster), Some(Step::PutOut(id("a1"))));
     }
 }
@@ -186,7 +187,8 @@ fn a_growth_is_aborted_when_a_node_is_due_to_go_out() {
 fn a_growth_goes_on_if_its_end_would_heal_nothing() {
     let mut without_substitute = Cluster::new(&["a1", "b1", "c1"], &["a1"]);
     begin_growth(&mut without_substitute);
-    assert_eq!(next_step(&without_substitute), None);
+    let plan = without_substitute.plan("a1");
+    assert_eq!(plan, Some(Err(Obstacle::NoSubstitute)));
 
     let mut returned = after_return(&text(SIX), &[]);
     begin_growth(&mut returned);
@@ -197,5 +199,6 @@ fn a_growth_goes_on_if_its_end_would_heal_nothing() {
 fn a_growth_is_aborted_if_it_keeps_the_only_substitute_out() {
     let mut cluster = after_return(&text(SIX), &["a2"]);
     begin_growth(&mut cluster);
-    assert_eq!(next_step(&cluster), Some(Step::AbortGrowth(id("a2"))));
+    let awaited = Obstacle::GrowthAwaits(id("a2"));
+    assert_eq!(cluster.plan("a1"), Some(Err(awaited)));
 }

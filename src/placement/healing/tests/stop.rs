@@ -34,6 +34,18 @@ fn the_others_must_hear_each_other() {
     assert_eq!(needs(&cluster, cut), [Need::Links]);
 }
 
+/// The placement gives it no replica, but nobody can tell whether its groups have let go of it.
+#[test]
+fn a_node_in_a_region_that_does_not_answer_may_not_stop() {
+    let mut cluster = Cluster::new(SIX, &[]);
+    cluster.take(Step::PutOut(id("a1")));
+    cluster.finish_copies();
+    assert_eq!(needs(&cluster, |_| {}), []);
+
+    let cut = |all: &mut Testimonies| all.retain(|node, _| SIX.iter().all(|it| id(it) != *node));
+    assert_eq!(needs(&cluster, cut), [Need::Majority]);
+}
+
 #[test]
 fn a_node_of_the_last_release_tells_of_a_cut_by_its_contacts() {
     let stoppable = Cluster::new(THREE, &[]).stoppable(|all| {

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sterna_control::erasure::{Searches, Sighting};
 use sterna_core::{KeyspaceId, RegionId, Span};
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::erasure::{Place, Unchecked};
@@ -11,8 +12,6 @@ use sterna_wire::erasure::{Place, Unchecked};
 use crate::api::feed::{api_error, attempt};
 use crate::api::{Error, ErrorKind, NodeHandle, Privilege, RequestContext, RequestOptions};
 
-use super::cursor::Searches;
-use super::search::{Partitions, Sighting};
 use super::{Erasing, Target};
 
 /// How far the search is. It takes the keyspaces, and the tables of each, in the order of their names.
@@ -71,7 +70,7 @@ impl<N: NodeHandle> Erasing<'_, N> {
             keyspace: keyspace.id,
             after_table: String::new(),
             table: None,
-            searches: Searches::new(),
+            searches: Searches::default(),
         });
 
         let step = self.search_keyspace(keyspace, &mut current, &mut copies.also_in);
@@ -119,15 +118,14 @@ impl<N: NodeHandle> Erasing<'_, N> {
         };
         let version = table.clone().map(|name| (name, target.generation()));
         if current.table != version {
-            (current.table, current.searches) = (version, Searches::new());
+            (current.table, current.searches) = (version, Searches::default());
         }
 
-        let partitions = Partitions {
-            api: self.api,
-            request: &request,
-        };
         let all = target.searches(self.api, keyspace);
-        match partitions.look(&all, &mut current.searches).await? {
+        let partitions = self.api.partitions(&request);
+        let sighting = partitions.look(&all, &mut current.searches).await;
+
+        match sighting.map_err(|it| self.api.erasure_error(it, &request))? {
             Sighting::NoneSoFar => return Ok(true),
             Sighting::None => {}
             Sighting::Data => {

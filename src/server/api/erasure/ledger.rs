@@ -1,11 +1,12 @@
 //! The list of all erasures, from which backups learn what a restore must leave out.
 
 use bytes::Bytes;
+use sterna_control::metadata::{self, MetadataKey};
 use sterna_core::{Data, Element, FieldValue, MembersPage, Outcome, ReadWhat, Write, WriteOp};
 use sterna_placement::Keyspace;
 use sterna_wire::erasure::{Erasure, Erasures};
 
-use crate::api::{Api, Caller, Error, ErrorKind, MetadataKey, NodeHandle, Privilege};
+use crate::api::{Api, Caller, Error, ErrorKind, NodeHandle, Privilege};
 
 use super::Target;
 
@@ -24,7 +25,7 @@ impl<N: NodeHandle> Api<N> {
     }
 
     /// Adds an erasure whose deletes have reached all regions of its keyspace, and waits until those have the entry, too.
-    pub(crate) async fn record_erasure(
+    pub(super) async fn record_erasure(
         &self,
         keyspace: &Keyspace,
         target: &Target,
@@ -45,13 +46,12 @@ impl<N: NodeHandle> Api<N> {
             remove: Vec::new(),
         };
         let write = |key| Write::new(key, op);
-        let outcome = self
-            .write_metadata(self.own_region, MetadataKey::Erasures, write)
-            .await;
+        let cluster = self.node.cluster();
+        let outcome = metadata::write(cluster, None, MetadataKey::Erasures, write).await;
 
         let mut others = keyspace.regions.clone();
         others.retain(|it| *it != self.own_region);
-        if matches!(outcome, Outcome::Written(_)) && self.replicate_metadata(others).await {
+        if matches!(outcome, Outcome::Written(_)) && metadata::replicate(cluster, others).await {
             return Ok(erasure);
         }
 
@@ -141,7 +141,8 @@ impl<N: NodeHandle> Api<N> {
         };
 
         // A replica that is behind would leave out erasures, and a restore would then bring back the erased data.
-        let read = self.read_metadata(Some(self.own_region), MetadataKey::Erasures, what);
+        let (cluster, region) = (self.node.cluster(), Some(self.own_region));
+        let read = metadata::read(cluster, region, MetadataKey::Erasures, what);
         let Some(Data::Fields(page)) = read.await else {
             let message = "this region cannot read the list of erasures now: try again";
             return Err(Error::new(ErrorKind::Unavailable, message));

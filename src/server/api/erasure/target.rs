@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::json;
+use sterna_control::erasure::Items;
 use sterna_core::databases::{DATABASES, client_key, stored_key};
 use sterna_core::state::erase::Keys;
 use sterna_core::tables::{ItemKey, TableRef};
@@ -21,7 +22,7 @@ use crate::api::{
 
 /// The names of an erasure, after they were checked.
 #[derive(Clone, Debug)]
-pub(crate) enum Target {
+pub(super) enum Target {
     Keys(BTreeSet<Bytes>),
     Prefix(Bytes),
     Items {
@@ -37,7 +38,7 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 }
 
 impl Target {
-    pub(crate) async fn of<N: NodeHandle>(
+    pub(super) async fn of<N: NodeHandle>(
         api: &Api<N>,
         body: &EraseRequest,
         request: &RequestContext<'_>,
@@ -111,6 +112,24 @@ impl Target {
             Self::Items { table, .. } => table.as_ref().map(|it| it.version.generation),
             Self::Keys(_) | Self::Prefix(_) => None,
         }
+    }
+
+    /// `None` unless it names items of a table.
+    pub(super) fn items(&self) -> Option<Items> {
+        let Self::Items {
+            name,
+            partition_keys,
+            ..
+        } = self
+        else {
+            return None;
+        };
+
+        Some(Items {
+            table: name.clone(),
+            generation: self.generation(),
+            partition_keys: partition_keys.iter().map(|it| it.encode().into()).collect(),
+        })
     }
 
     /// The searches for its records, each with the number of its partition.
@@ -226,7 +245,7 @@ impl Target {
     }
 
     /// The hashes by which a slow log knows the names, of which it has only the beginnings.
-    pub(crate) fn slow_log_hashes(&self, salt: &str) -> Vec<NameHash> {
+    pub(super) fn slow_log_hashes(&self, salt: &str) -> Vec<NameHash> {
         let shortened = |whole: Name<'_>, bytes: &[u8]| {
             let start = bytes.get(..SLOW_ARGUMENT_BYTES_MAX);
             start.map_or(whole, Name::Prefix).hash(salt)

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
+use sterna_control::erasure::groups_of;
 use sterna_core::deletion_log::{DELETED_TABLES, DeletionLog, Scope, flushes_key, is_flushes_key};
 use sterna_core::state::erase::{
     self, EraseData, EraseStep, LastValues, LastWritesQuery, MarkChoice,
@@ -20,7 +21,6 @@ use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::change_record::ChangeRecord;
 use sterna_wire::feed::{BulkDeletion, DeletionScope, DeletionState, LastWrites};
 
-use crate::api::erasure::groups_of;
 use crate::api::{Api, Error, ErrorKind, NodeHandle, RequestContext, region_name};
 use crate::node::Permit;
 

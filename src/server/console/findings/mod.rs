@@ -14,9 +14,10 @@ mod tokens;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use sterna_control::NoAnswer;
 use sterna_placement::{NodeDescriptor, Region};
 
-use crate::node::{NoAnswer, TWIN_SEPARATOR};
+use crate::node::TWIN_SEPARATOR;
 
 use self::Severity::{Critical, Info, Warning};
 use super::cluster::{Cluster, RegionState};

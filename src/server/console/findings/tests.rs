@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use sterna_control::NoAnswer;
 use sterna_core::node::{
     CatchUpStage, CatchUpView, Contention, CopyPause, Harm, MissingState, RestartCause,
 };
@@ -12,7 +13,7 @@ use sterna_wire::Blob;
 
 use crate::api::Caller;
 use crate::metrics::{Backlog, ExpiringToken};
-use crate::node::{NoAnswer, PeerAnswer};
+use crate::node::PeerAnswer;
 
 use super::super::Visible;
 use super::super::contention::RecentContention;

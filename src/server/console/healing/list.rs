@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sterna_core::{KeyspaceId, NodeId, RegionId};
 use sterna_placement::NodeDescriptor;
+use sterna_placement::healing::Refusal;
 
 use crate::api::NodeHandle;
 use crate::console::cluster::Cluster;
 use crate::console::{Console, Visible, survey};
 
-use super::Refusal;
 use super::wording::{outlook, region_warnings, why_not_stop};
 
 /// `GET /v1/nodes`.

@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 use indicatif::HumanDuration;
 use sterna_core::node::DiskSpace;
 use sterna_core::{NodeId, RegionId};
-use sterna_placement::healing::{Group, GroupId, Need, Obstacle, Step};
+use sterna_placement::healing::{Group, GroupId, Need, Obstacle, Refusal, Step};
 use sterna_placement::{NodeDescriptor, Region};
 
 use crate::console::cluster::Cluster;
-
-use super::Refusal;
 
 /// What happens to the replicas of a node that is down or out. `None` for other nodes.
 pub(in crate::console) fn outlook(cluster: &Cluster<'_>, node: &NodeDescriptor) -> Option<String> {
@@ -21,10 +19,6 @@ pub(in crate::console) fn outlook(cluster: &Cluster<'_>, node: &NodeDescriptor) 
 
     let plan = cluster.census.plan(node, cluster.survey.at_ms)?;
     let next = match plan {
-        Ok(Step::AbortGrowth(dead)) => format!(
-            "The growth of a keyspace is aborted now, so that the replicas of {} can be replaced.",
-            names(cluster, [dead])
-        ),
         Ok(Step::PutOut(_)) => "It goes out now, and other nodes get its replicas.".to_owned(),
         Ok(Step::Exchange(_, dead)) => {
             format!(
@@ -132,6 +126,10 @@ fn describe(
         ),
         Obstacle::Growth => format!(
             "{stays} while a keyspace grows: see `sterna topology status`, and `sterna keyspace grow NAME --abort`."
+        ),
+        Obstacle::GrowthAwaits(dead) => format!(
+            "The growth of a keyspace is aborted now, so that the replicas of {} can be replaced.",
+            names(cluster, [dead])
         ),
         Obstacle::NoSpace(full) => format!(
             "{stays}, because the copies would leave {} less than twice `disk_low_bytes` free: enlarge its disk, or add a node.",

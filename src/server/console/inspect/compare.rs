@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use serde::Serialize;
+use sterna_control::NoAnswer;
 use sterna_core::NodeId;
 use sterna_placement::{Keyspace, MergePolicy};
 use sterna_wire::Blob;
@@ -12,7 +13,6 @@ use sterna_wire::Blob;
 use crate::api::{Api, Caller, Error, KeyCopy, NodeHandle, Preview, check_stored_key};
 use crate::console::Console;
 use crate::console::questions::{KeyQuestion, Question, ask};
-use crate::node::NoAnswer;
 
 use super::agreement::{Agreement, compare_copies};
 

@@ -3,14 +3,13 @@
 use axum::body::Body;
 use axum::response::Response;
 use serde::Deserialize;
-use sterna_placement::{Cap, CapChange};
+use sterna_placement::{Cap, CapChange, MetadataChange};
 
 use super::topology::apply;
 use crate::api::{Api, Caller, NodeHandle};
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::decode_name;
-use crate::node::MetadataChange;
 
 const BODY_BYTES_MAX: usize = 1 << 10;
 

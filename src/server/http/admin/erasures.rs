@@ -6,7 +6,6 @@ use axum::response::Response;
 use sterna_wire::erasure::EraseRequest;
 
 use crate::api::{Api, Caller, NodeHandle, Privilege, RequestOptions};
-use crate::console;
 use crate::http::http_api::HttpApi;
 use crate::http::problem::Problem;
 use crate::http::request::body::BodyLimit;
@@ -35,7 +34,7 @@ pub(crate) async fn erase<N: NodeHandle>(
 
     let limit = BodyLimit::new(BODY_BYTES_MAX, "erasure");
     let (body, _permit): (EraseRequest, _) = limit.read_json(body, &api.budget).await?;
-    let reply = Box::pin(console::erase(&http.console, &body, &request)).await?;
+    let reply = Box::pin(api.erase(&body, &request)).await?;
 
     let mut response = json(&reply);
     if reply.next.is_some() {

@@ -4,8 +4,9 @@ use axum::body::Body;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::Value;
+use sterna_control::TopologyChangeError;
 use sterna_core::Duration;
-use sterna_placement::{ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions};
+use sterna_placement::{ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions, MetadataChange};
 use sterna_wire::json::{KeyspaceList, KeyspaceSettings};
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +17,6 @@ use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
-use crate::node::{MetadataChange, TopologyChangeError};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 /// How long a growth waits for the last change. One that moves no data, such as the creation of the keyspace, takes less.
@@ -125,7 +125,7 @@ pub(crate) async fn grow<N: NodeHandle>(
     let begun = api.node.revision().begin_growth(
         name,
         partitions,
-        &api.node.absent_nodes(),
+        &api.node.cluster().absent_nodes(),
         ChangeEntry::default(),
     );
     let growing = begun.map_err(TopologyChangeError::from)?;
@@ -148,7 +148,7 @@ pub(crate) async fn grow<N: NodeHandle>(
 async fn await_last_change(node: &impl NodeHandle) {
     let deadline = Instant::now() + COMPLETION_WAIT;
     while !node.revision().unfinished.is_empty()
-        && node.absent_nodes().is_empty()
+        && node.cluster().absent_nodes().is_empty()
         && Instant::now() < deadline
     {
         sleep(COMPLETION_POLL).await;
@@ -176,7 +176,7 @@ pub(crate) async fn abort_growth<N: NodeHandle>(
     apply(
         api,
         caller,
-        MetadataChange::AbortGrowth(growth.began, "on request"),
+        MetadataChange::AbortGrowth(growth.began, "on request".to_owned()),
     )
     .await
 }

@@ -5,6 +5,7 @@ pub(crate) mod caps;
 pub(crate) mod erasures;
 pub(crate) mod keyspaces;
 pub(crate) mod nodes;
+pub(crate) mod purges;
 pub(crate) mod revocations;
 pub(crate) mod status;
 pub(crate) mod tokens;

@@ -4,19 +4,18 @@ use axum::body::Body;
 use axum::http::Uri;
 use axum::response::Response;
 use serde::Deserialize;
+use sterna_control::stop;
 use sterna_core::Duration;
-use sterna_placement::healing::Need;
-use sterna_placement::units;
+use sterna_placement::healing::{Need, Refusal};
+use sterna_placement::{MetadataChange, units};
 
 use super::status::{plain, unavailable};
 use super::topology::apply;
 use crate::api::{Api, Caller, NodeHandle};
-use crate::console::{Refusal, refusal_to_stop};
 use crate::http::http_api::HttpApi;
 use crate::http::problem::Problem;
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::{bad_query, decode_name, query_pairs};
-use crate::node::MetadataChange;
 
 const BODY_BYTES_MAX: usize = 1 << 10;
 /// Anybody may ask, and the request takes a connection while it waits.
@@ -45,7 +44,7 @@ pub(crate) async fn may_stop<N: NodeHandle>(
     let StopQuery { delay, wait } = parse_query(uri)?;
     tokio::time::sleep(delay).await;
 
-    let why = match refusal_to_stop(&http.console, wait).await {
+    let why = match stop::refusal(http.api.node.cluster(), wait).await {
         None => return Ok(plain("may stop\n")),
         Some(Refusal::Queued) => {
             "another node has asked first, and may be about to stop".to_owned()

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::json;
-use sterna_placement::RevocationId;
+use sterna_placement::{MetadataChange, RevocationId};
 
 use crate::api::{Api, Caller, NodeHandle};
 use crate::console::{await_confirmation, node_covered_by};
@@ -13,7 +13,6 @@ use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::decode_name;
 use crate::http::response::json;
-use crate::node::MetadataChange;
 
 const BODY_BYTES_MAX: usize = 4 << 10;
 

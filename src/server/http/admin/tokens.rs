@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
-use sterna_placement::{AccessToken, Permission};
+use sterna_placement::{AccessToken, MetadataChange, Permission};
 use sterna_wire::json::Tokens;
 
 use crate::api::{Api, Caller, NodeHandle};
@@ -13,7 +13,6 @@ use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::request::path::decode_name;
 use crate::http::response::json;
-use crate::node::MetadataChange;
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 

@@ -1,12 +1,16 @@
 //! Shows and changes the topology of the running cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use sterna_control::jobs::growth;
+use sterna_control::{ChangeProgress, TopologyChangeError, change_progress};
 use sterna_placement::membership::Hold;
-use sterna_placement::{ChangeEntry, DroppedKeyspace, Keyspace, Revision, Topology};
+use sterna_placement::{
+    ChangeEntry, DroppedKeyspace, Keyspace, MetadataChange, Revision, Topology,
+};
 use sterna_wire::json::{GrowthState, TopologyState};
 
 use crate::api::{Api, Caller, ErrorKind, NodeHandle};
@@ -15,7 +19,7 @@ use crate::http::http_api::HttpApi;
 use crate::http::problem::{Code, Problem};
 use crate::http::request::body::BodyLimit;
 use crate::http::response::json;
-use crate::node::{ChangeProgress, MetadataChange, NotReady, TopologyChangeError};
+use crate::node::NotReady;
 
 /// Enough for thousands of nodes.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -65,11 +69,11 @@ pub(crate) async fn show<N: NodeHandle>(api: &Api<N>, caller: &Caller) -> Respon
     let progress = if revision.unfinished.is_empty() {
         None
     } else {
-        api.node.change_progress().await
+        change_progress(api.node.cluster()).await
     };
     let mut state = state(api, caller, &revision, progress);
-    if let Some(growth) = &mut state.growth {
-        growth.percent = api.node.copied_percent().await;
+    if let Some(growing) = &mut state.growth {
+        growing.percent = growth::copied_percent(api.node.cluster()).await;
     }
 
     json(&Shown {
@@ -114,7 +118,14 @@ fn state<'a, N: NodeHandle>(
     let progress = progress
         .filter(|known| known.epoch == revision.epoch)
         .unwrap_or_default();
+
+    let topology = api.node.topology();
+    let waits = match revision.growth {
+        Some(_) => growth::waits(api.node.cluster()),
+        None => progress.waits,
+    };
     TopologyState {
+        waits: waits.iter().map(|it| it.to_json(&topology)).collect(),
         unsettled: progress.unsettled,
         waiting_for: progress.silent,
         caller: caller.name().map(str::to_owned),
@@ -135,7 +146,7 @@ fn state<'a, N: NodeHandle>(
             is_closed: it.is_closed,
             closings: it.closings,
             percent: None,
-            waiting_for: api.node.absent_nodes(),
+            waiting_for: api.node.cluster().absent_nodes(),
         }),
     }
 }
@@ -164,10 +175,7 @@ pub(crate) async fn change<N: NodeHandle>(
             epoch,
             cluster_version,
         },
-        (None, None) => MetadataChange::Finish {
-            epoch,
-            stuck: BTreeSet::new(),
-        },
+        (None, None) => MetadataChange::Finish { epoch },
     };
 
     // A text that cannot be parsed is refused by the change itself.

@@ -1,14 +1,13 @@
 //! Access tokens: each route with each kind of permission.
 
 use sterna_core::Limits;
-use sterna_placement::{AccessToken, Permission};
+use sterna_placement::{AccessToken, MetadataChange, Permission};
 use sterna_wire::hash_token;
 
 use super::super::routes::{ROUTES, Route, Verb};
 use super::super::{Options, Security};
 use super::client::Server;
 use crate::api::{NodeHandle as _, Privilege};
-use crate::node::MetadataChange;
 
 /// What each route must need. A new route has to be added here.
 fn privilege(route: &Route) -> Privilege {

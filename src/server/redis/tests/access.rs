@@ -3,14 +3,13 @@
 use sterna_core::Outcome;
 use sterna_core::evaluation::{Reply, TaskOutcome};
 use sterna_placement::Permission::{Admin, Read, Write, WriteData};
-use sterna_placement::{AccessToken, Permission};
+use sterna_placement::{AccessToken, MetadataChange, Permission};
 use sterna_wire::hash_token;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use super::client::{Client, SEND_AGAIN, Server, command, connect, pipeline};
 use crate::api::{AuditLog, Connections};
-use crate::node::MetadataChange;
 
 fn secret(name: &str) -> String {
     format!("sterna.{name}.{}", "s".repeat(43))

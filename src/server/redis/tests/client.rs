@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sterna_core::evaluation::TaskOutcome;
 use sterna_core::{Limits, Outcome, Unavailable};
+use sterna_placement::MetadataChange;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::fake::Fake;
 use crate::api::{Api, AuditLog, Connections, NodeHandle as _};
-use crate::node::MetadataChange;
 use crate::redis::{Options, Port, serve};
 
 pub(super) const SEND_AGAIN: Outcome = Outcome::Evaluated(TaskOutcome::SendAgain);

@@ -1,11 +1,12 @@
 //! A simulated machine: a disk, and a process that may be down.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use sterna_consensus::{LogIndex, LogSegment, Payload, Persist, Saved};
+use sterna_consensus::{Entry, LogIndex, LogSegment, Payload, Persist, Saved};
 use sterna_core::node::{Applier, DiskHistory, DiskId, DiskReading, Layout, Node, StoreOp};
 use sterna_core::state::{Records, State};
 use sterna_core::{
@@ -123,6 +124,43 @@ impl Disk {
 
         let starts = synced.into_iter().chain(unsynced);
         starts.map(|it| it.position.index).max().unwrap_or(0)
+    }
+
+    /// Says where the disk has these bytes, if it has them in its state, a Raft log or an archive.
+    pub(crate) fn find(&self, wanted: &[u8]) -> Option<String> {
+        let has = |bytes: &[u8]| memchr::memmem::find(bytes, wanted).is_some();
+        let is_in = |entry: &Entry| matches!(&entry.payload, Payload::Command(it) if has(it));
+
+        for family in ColumnFamily::ALL {
+            let mut found = None;
+            let visit = &mut |name: &[u8], value: &Bytes| {
+                if has(name) || has(value) {
+                    found = Some(format!("{family:?}, row {}", name.escape_ascii()));
+                }
+                ControlFlow::Continue(())
+            };
+
+            let scanned = self.scan(family, &Span::prefix(&[]), Order::Ascending, visit);
+            if let Some(place) = found.or(scanned.err().map(|it| it.to_string())) {
+                return Some(place);
+            }
+        }
+
+        for partition in sterna_core::Disk::partitions(&self.synced) {
+            let log = sterna_core::Disk::log(&self.synced, partition)?;
+            if log.entries.iter().any(is_in) {
+                return Some(format!("the log of {partition}"));
+            }
+        }
+
+        let mut segments = sterna_core::Disk::segments(self).into_iter();
+        let has_it = |id: &SegmentId| {
+            self.segment(*id)
+                .is_some_and(|it| it.entries.iter().any(is_in))
+        };
+        segments
+            .find(has_it)
+            .map(|id| format!("the archive {id:?}"))
     }
 
     /// The last entry of the state that would outlast a crash. It is 0 if that state is about to be deleted.

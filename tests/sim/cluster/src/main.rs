@@ -5,12 +5,12 @@ mod claims;
 mod clients;
 mod confined;
 mod connections;
+mod control;
 mod counters;
 mod expiry;
 mod faults;
 mod founding;
 mod growth;
-mod healing;
 mod layout;
 mod links;
 mod machine;
@@ -50,7 +50,7 @@ const ALL_MUTANTS: [Mutants; 8] = [
     old_copies::MUTANTS,
     confined::MUTANTS,
     founding::MUTANTS,
-    healing::MUTANTS,
+    control::MUTANTS,
     wan::MUTANTS,
     wan::failover::MUTANTS,
 ];
@@ -109,14 +109,14 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["on_wan", "founding", "cluster_version", "record"])]
     new_keyspaces: bool,
     /// Check old copies of disks instead: single nodes and whole regions start on them, while others are down or cut off.
-    #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "confined", "cluster_version", "record"])]
+    #[arg(long, conflicts_with_all = ["on_wan", "founding", "control", "new_keyspaces", "confined", "cluster_version", "record"])]
     old_copies: bool,
     /// Check the migration of old data instead: replicas begin with logs of an old cluster version, and rise while nodes crash.
-    #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "old_copies", "confined", "cluster_version", "record", "without_rules"])]
+    #[arg(long, conflicts_with_all = ["on_wan", "founding", "control", "new_keyspaces", "old_copies", "confined", "cluster_version", "record", "without_rules"])]
     old_logs: bool,
     /// Check a confined keyspace instead: no message carries its names or values to a node outside, while links are cut, nodes crash and
     /// its regions change.
-    #[arg(long, conflicts_with_all = ["on_wan", "founding", "healing", "new_keyspaces", "cluster_version", "record"])]
+    #[arg(long, conflicts_with_all = ["on_wan", "founding", "control", "new_keyspaces", "cluster_version", "record"])]
     confined: bool,
     /// Check progress and cost instead: nodes with the limits of a server replicate over links that have a rate and a queue. Runs the named
     /// scenarios with the first seed and prints their figures. Without a name, each seed draws links, bursts and faults.
@@ -132,9 +132,9 @@ struct Arguments {
     /// of membership, but no Raft, and their stores are sets of writes.
     #[arg(long, conflicts_with_all = ["on_wan", "cluster_version", "record"])]
     founding: bool,
-    /// Run seeds in which nodes die and return, while the cluster heals itself and an operator changes the topology.
+    /// Check the controller instead: it heals, changes, grows and purges a cluster at once, while nodes die, links are cut and disks fill.
     #[arg(long, conflicts_with_all = ["on_wan", "cluster_version", "record", "founding"])]
-    healing: bool,
+    control: bool,
     /// Begin at this cluster version. With --wan, the default is the newest.
     #[arg(long, value_parser = clap::value_parser!(u16).range(i64::from(CLUSTER_VERSION_MIN)..=i64::from(CLUSTER_VERSION)))]
     cluster_version: Option<u16>,
@@ -170,7 +170,7 @@ fn main() -> ExitCode {
         wan_scenarios,
         failover,
         founding,
-        healing,
+        control,
         cluster_version,
         trace,
         record,
@@ -216,9 +216,9 @@ fn main() -> ExitCode {
             remove(&founding::MUTANTS, &|seed| {
                 founding::run_seed(seed, trace, &mut founding::Counts::new())
             })
-        } else if healing {
-            remove(&healing::MUTANTS, &|seed| {
-                healing::run_seed(seed, trace, &mut founding::Counts::new())
+        } else if control {
+            remove(&control::MUTANTS, &|seed| {
+                control::run_seed(seed, trace, &mut founding::Counts::new())
             })
         } else if new_keyspaces {
             remove(&mutants::OF_NEW_KEYSPACES, &|seed| {
@@ -249,8 +249,8 @@ fn main() -> ExitCode {
     if founding {
         return run_counted_seeds(from, seeds, trace, founding::run_seed);
     }
-    if healing {
-        return run_counted_seeds(from, seeds, trace, healing::run_seed);
+    if control {
+        return run_counted_seeds(from, seeds, trace, control::run_seed);
     }
     if confined {
         return run_counted_seeds(from, seeds, trace, confined::run_seed);

@@ -10,7 +10,7 @@ use sterna_core::evaluation::{EvalRound, Evaluate};
 use sterna_core::node::{
     self, Applied, CatchUpStage, ClockReading, DiskSpace, Input, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
     Layout, Message, Node, NodeConfig, Output, ProcessId, Query, QueryAnswer, Report, RequestId,
-    StoreOp, SyncId, TICK, UNAPPLIED_BYTES_MAX,
+    StoreOp, SyncId, TICK, UNAPPLIED_BYTES_MAX, UnpurgedReplicas,
 };
 use sterna_core::replicate::Settings;
 use sterna_core::state::{HEAD_BYTES_MAX, audit};
@@ -104,6 +104,8 @@ pub(crate) struct Simulation {
     /// The nodes that have been given an old copy of their disk.
     pub(crate) old_copies: BTreeSet<NodeId>,
     pub(crate) is_traced: bool,
+    /// See [`NodeConfig::delete_after`].
+    pub(crate) delete_after: sterna_core::Duration,
     /// With `--confined`.
     pub(crate) leak_check: Option<LeakCheck>,
     /// With `--record`.
@@ -117,6 +119,7 @@ struct Script {
     settings: Settings,
     /// The replies that the script has not taken yet.
     replies: Vec<(RequestId, Outcome)>,
+    purged_logs: Vec<(RequestId, UnpurgedReplicas)>,
     pubsub_events: Vec<(NodeId, PubSubEvent)>,
 }
 
@@ -256,6 +259,7 @@ impl Simulation {
         simulation.script = Some(Script {
             settings,
             replies: Vec::new(),
+            purged_logs: Vec::new(),
             pubsub_events: Vec::new(),
         });
         simulation
@@ -289,6 +293,7 @@ impl Simulation {
             states: BTreeMap::new(),
             old_copies: BTreeSet::new(),
             is_traced: false,
+            delete_after: node::DELETE_AFTER,
             leak_check: None,
             recorded: None,
             counts: BTreeMap::new(),
@@ -331,6 +336,13 @@ impl Simulation {
         let script = self.script.as_mut();
         script
             .map(|it| std::mem::take(&mut it.replies))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn take_purged_logs(&mut self) -> Vec<(RequestId, UnpurgedReplicas)> {
+        let script = self.script.as_mut();
+        script
+            .map(|it| std::mem::take(&mut it.purged_logs))
             .unwrap_or_default()
     }
 
@@ -635,6 +647,10 @@ impl Simulation {
                     None => self.on_reply(id, request, &outcome)?,
                 },
                 Output::Invalidate(_, invalidation) => self.on_invalidation(id, &invalidation),
+                Output::LogsPurged(request, unpurged) => {
+                    let script = self.script.as_mut().ok_or("only a script purges")?;
+                    script.purged_logs.push((request, unpurged));
+                }
                 Output::Publish(_) => {}
                 Output::Report(report) => self.on_report(id, &report)?,
             }
@@ -1039,7 +1055,7 @@ impl Simulation {
             },
             chunk_bytes: 1_000,
             unapplied_bytes_max: 5_000,
-            delete_after: node::DELETE_AFTER,
+            delete_after: self.delete_after,
             lost: self.machine(id)?.lost.clone(),
             starts_empty: false,
             recovers_without_quorum: false,

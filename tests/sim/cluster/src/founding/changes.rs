@@ -2,7 +2,7 @@
 
 use sterna_core::growth::Decision;
 use sterna_core::{CLUSTER_VERSION, CLUSTER_VERSION_MIN};
-use sterna_placement::{AccessToken, ChangeEntry, Permission, Revision};
+use sterna_placement::{AccessToken, Facts, MetadataChange, Permission, Revision};
 
 use super::machine::Origin;
 use super::plan::{KEYSPACES, MACHINES, Parsed, Plan};
@@ -95,19 +95,31 @@ impl World<'_> {
         change: Change,
     ) -> Option<Revision> {
         let revision = &base.revision;
-        let entry = ChangeEntry {
-            // No two changes have the same time.
-            at_ms: revision.epoch * PAUSE_MS + self.rng.get_seed() % (PAUSE_MS / 2),
-            ..ChangeEntry::default()
-        };
+        // No two changes have the same time.
+        let at_ms = revision.epoch * PAUSE_MS + self.rng.get_seed() % (PAUSE_MS / 2);
+        let facts = Facts::with_all_nodes(&base.topology, String::new(), at_ms);
+
+        let mut plan = self.plan.clone();
+        let change = self.draw_change(at, base, change, &mut plan)?;
+        let next = revision.apply(change, &facts).ok()?;
+
+        self.plan = plan;
+        Some(next)
+    }
+
+    /// `None` if it is not the time for this kind of change. A change of the file also edits `plan`.
+    fn draw_change(
+        &mut self,
+        at: usize,
+        base: &Parsed,
+        change: Change,
+        plan: &mut Plan,
+    ) -> Option<MetadataChange> {
+        let (revision, epoch) = (&base.revision, base.revision.epoch);
         let is_level = |peer: &usize| {
-            self.reaches(at, *peer)
-                && self
-                    .disk(*peer)
-                    .is_ok_and(|it| it.epoch() == revision.epoch)
+            self.reaches(at, *peer) && self.disk(*peer).is_ok_and(|it| it.epoch() == epoch)
         };
         let are_all_level = base.nodes.iter().all(is_level);
-        let mut plan = self.plan.clone();
 
         match change {
             Change::Token => {
@@ -117,9 +129,7 @@ impl World<'_> {
                     permissions: [Permission::Admin].into(),
                     ..AccessToken::default()
                 };
-                revision
-                    .change_token(&format!("t{number}"), Some(token), entry)
-                    .ok()
+                Some(MetadataChange::CreateToken(format!("t{number}"), token))
             }
             Change::Nodes
                 if revision.unfinished.is_empty()
@@ -127,25 +137,26 @@ impl World<'_> {
             {
                 plan.edit_nodes(&mut self.rng);
                 plan.nodes.insert(self.survivor);
-                self.apply(plan, revision, entry)
+                let text = plan.text();
+                Some(MetadataChange::Topology { epoch, text })
             }
             Change::Keyspaces if revision.unfinished.len() < 2 => {
                 plan.edit_keyspaces(&mut self.rng);
-                self.apply(plan, revision, entry)
+                let text = plan.text();
+                Some(MetadataChange::Topology { epoch, text })
             }
             Change::Grow if are_all_level => {
                 let keyspace = base.topology.keyspace_named(self.rng.choice(KEYSPACES)?)?;
                 let partitions = 2 * keyspace.partition_count(base.topology.partitions);
-                revision
-                    .begin_growth(&keyspace.name, partitions, &[], entry)
-                    .ok()
+                Some(MetadataChange::Grow(keyspace.name.clone(), partitions))
             }
             Change::Raise if are_all_level && revision.cluster_version == CLUSTER_VERSION_MIN => {
-                let are_upgraded = base
-                    .nodes
-                    .iter()
-                    .all(|it| self.machines[*it].process.is_some());
-                are_upgraded.then(|| revision.raise(CLUSTER_VERSION, entry))
+                let mut nodes = base.nodes.iter();
+                let are_upgraded = nodes.all(|it| self.machines[*it].process.is_some());
+                are_upgraded.then_some(MetadataChange::Raise {
+                    epoch,
+                    cluster_version: CLUSTER_VERSION,
+                })
             }
             Change::Advance if revision.growth.is_some() => {
                 let growth = revision.growth.as_ref()?;
@@ -155,24 +166,18 @@ impl World<'_> {
                     (true, false) => Decision::Reopen,
                     (true, true) => Decision::Switch,
                 };
-                revision.advance_growth(growth.stage, decision, entry).ok()
+                Some(MetadataChange::AdvanceGrowth(growth.stage, decision))
             }
             Change::Advance if are_all_level && !revision.unfinished.is_empty() => {
                 // A volume that has missed a whole change does not come back.
                 for machine in &mut self.machines {
                     machine.unmounted = None;
                 }
-                revision.finish(entry).ok()
+                Some(MetadataChange::Finish { epoch })
             }
             Change::Nodes | Change::Keyspaces | Change::Grow | Change::Raise | Change::Advance => {
                 None
             }
         }
-    }
-
-    fn apply(&mut self, plan: Plan, base: &Revision, entry: ChangeEntry) -> Option<Revision> {
-        let next = base.change("file", &plan.text(), entry, |_| true).ok()?;
-        self.plan = plan;
-        Some(next)
     }
 }

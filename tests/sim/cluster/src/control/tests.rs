@@ -1,0 +1,58 @@
+//! The seeds that `cargo test-all` runs.
+
+use sterna_test_support::mutation;
+
+use super::{Counts, MUTANTS, run_seed};
+
+/// The kinds of events that these seeds must have.
+const EVENTS: &[&str] = &[
+    "acknowledged writes",
+    "cancelled changes",
+    "changes of links",
+    "changes of the home",
+    "complete purges",
+    "dead regions",
+    "erasures",
+    "filling disks",
+    "forced changes",
+    "growths aborted for self-healing",
+    "growths cancelled in the copy",
+    "growths cancelled in the switch",
+    "homes on old disks",
+    "late questions",
+    "lost questions",
+    "nodes put out",
+    "nodes taken in",
+    "nodes that have left",
+    "purges cancelled in stage 1",
+    "purges cancelled in stage 2",
+    "purges cancelled in stage 3",
+    "purges without some nodes",
+    "refusals to stop",
+    "stuck regions given up",
+    "switches",
+];
+
+/// So many seeds always run. More follow until each kind of event has occurred.
+const SEEDS_MIN: u64 = 30;
+const SEEDS_MAX: u64 = 200;
+
+#[test]
+fn all_jobs_end_and_none_makes_things_worse() {
+    let mut counts = Counts::new();
+
+    for seed in 0.. {
+        let missing = Vec::from_iter(EVENTS.iter().filter(|it| !counts.contains_key(**it)));
+        if missing.is_empty() && seed >= SEEDS_MIN {
+            break;
+        }
+
+        assert!(seed < SEEDS_MAX, "no seed has {missing:?}");
+        assert_eq!(run_seed(seed, false, &mut counts), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn each_rule_stands_once_in_the_source() {
+    assert_eq!(mutation::outdated(&MUTANTS), [""; 0]);
+}
