@@ -247,8 +247,8 @@ fn covers_all_files(purge: &CompletedPurge) -> bool {
 pub(super) fn remains(purge: &CompletedPurge) -> Vec<String> {
     let missing = purge.missing_nodes.iter().map(|node| {
         format!(
-            "Not purged: node {node} was away, and still has the data. It purges when it returns, and `sterna purge status` then shows \
-             a complete purge. If it is gone for good, remove it and wipe its disk."
+            "Not purged: node {node} was away, and still has the data. Another purge begins when it returns, and may take an hour; \
+             `sterna purge status` shows when that is complete. If the node is gone for good, remove it and wipe its disk."
         )
     });
     let mut sentences = Vec::from_iter(missing);

@@ -394,7 +394,12 @@ pub(super) async fn wait_until(
     let mut paused = Vec::new();
     let mut paused_at = Instant::now();
     loop {
-        let now = current(client).await?;
+        let now = current(client).await.map_err(|error| {
+            CommandError::Stopped(format!(
+                "change {} is stored, and goes on without this command: follow it with `sterna topology status`. {error}",
+                pending.epoch
+            ))
+        })?;
         pending.check(&now)?;
         if now.epoch >= pending.epoch && (is_enough(&now).await? || now.unfinished == 0) {
             if now.epoch > pending.epoch {

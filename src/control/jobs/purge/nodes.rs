@@ -189,12 +189,12 @@ pub(super) async fn purge_logs(
         "uses another version of the topology".to_owned()
     } else if unpurged.behind > 0 {
         format!(
-            "has {} replicas that must catch up, or shorten their logs",
+            "has replicas that must catch up, or shorten their logs ({})",
             unpurged.behind
         )
     } else if unpurged.leaving > 0 {
         format!(
-            "keeps {} replicas that were moved or dropped, for up to an hour",
+            "keeps old replicas ({}) until an hour after their move, their drop, or the end of a resharding",
             unpurged.leaving
         )
     } else {
