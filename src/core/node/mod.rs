@@ -771,7 +771,8 @@ impl Node {
         self.on_region_clock(clocks.time, region, from, partition, &message);
         let layout = &self.context.config.layout;
         let (me, is_direct) = (layout.me, layout.nodes.get(&from) == Some(&region));
-        let leader = self.replicas.get(&partition).and_then(Replica::leader);
+        let replica = self.replicas.get(&partition);
+        let leader = replica.and_then(|it| self.leader_of(clocks, it));
         if leader == Some(me) {
             self.with_leader(partition, clocks, |leading, step| {
                 leading.on_region_message(region, from, *message, step);

@@ -1,4 +1,5 @@
-//! Which node of the region leads which Redis partition, so that cluster clients can be sent there.
+//! Which node of the region leads which Redis partition, so that cluster clients can be sent there. The same for partitions
+//! whose leader the layout no longer names.
 //!
 //! Each leader tells its neighbours again and again. The highest term counts.
 
@@ -57,6 +58,12 @@ impl LeaderHints {
         for (partition, _) in led {
             self.0.remove(partition);
         }
+    }
+
+    /// The node that has just said that it leads a partition.
+    pub(crate) fn leader(&self, now: Time, partition: PartitionId) -> Option<NodeId> {
+        let hint = self.0.get(&partition).filter(|it| it.is_valid(now))?;
+        Some(hint.node)
     }
 
     /// The leaders to which clients may be sent.

@@ -220,12 +220,18 @@ impl Node {
         }
     }
 
-    /// Tells the neighbours what this node leads.
+    /// Tells the neighbours what this node leads, as far as they cannot find that out in time.
+    ///
+    /// Clients of Redis are sent to the leader. And a partition that waits to move away from all its nodes has no replica in the layout
+    /// that knows the leader.
     pub(crate) fn send_leader_hints(&mut self, now: Time) {
         let layout = &self.context.config.layout;
+        let is_moving_away = |it| !layout.is_own(it) && !layout.members(it).is_empty();
+
         let led = self.replicas.iter().filter_map(|(partition, replica)| {
             let raft = replica.raft().filter(|_| replica.is_leader())?;
-            (partition.kind() == KeyspaceKind::Redis).then(|| (*partition, raft.term()))
+            let is_needed = partition.kind() == KeyspaceKind::Redis || is_moving_away(*partition);
+            is_needed.then(|| (*partition, raft.term()))
         });
         let led: Vec<_> = led.collect();
         self.leader_hints.forget_ended(now, &led);

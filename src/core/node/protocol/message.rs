@@ -91,7 +91,7 @@ pub enum Message {
     Inquiry(Box<Inquiry>),
     /// About the keys that clients cache.
     Tracking(Box<TrackingMessage>),
-    /// The Redis partitions that the sender leads, with its terms.
+    /// The Redis partitions that the sender leads, and those that should move away from it, with its terms.
     Leading(Vec<(PartitionId, Term)>),
     /// A forwarded client request.
     Forward(Box<Forward>),

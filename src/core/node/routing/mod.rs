@@ -246,7 +246,7 @@ impl Node {
     ) {
         let Layout { me, region, .. } = self.context.config.layout;
         let leader = match self.own_replica(partition) {
-            Some(replica) => replica.leader(),
+            Some(replica) => self.leader_of(clocks, replica),
             None => self.leaders.get(&(region, partition)).copied(),
         };
         let leader = leader.filter(|leader| *leader != me);
@@ -331,6 +331,14 @@ impl Node {
             Some(node) => self.forward(clocks, node, Hop::Direct, pending),
             None => self.services.requests.park(pending),
         }
+    }
+
+    /// The leader of a replica's group. A new replica hears from that only when the partition's move has begun.
+    pub(super) fn leader_of(&self, clocks: ClockReading, replica: &Replica) -> Option<NodeId> {
+        let hinted = || self.leader_hints.leader(clocks.time, replica.partition());
+        let of_new_replica = || replica.is_uninitialized().then(hinted)?;
+
+        replica.leader().or_else(of_new_replica)
     }
 
     /// The replica here, unless it is about to be deleted: its group may go on without it.

@@ -49,6 +49,26 @@ fn a_partition_moves_to_other_nodes() {
     assert!(!cluster.has_partition(B));
 }
 
+/// The move does not begin while a new node is missing, so none of the new replicas hears from the leader.
+#[test]
+fn a_partition_that_waits_to_leave_all_its_nodes_serves_everywhere() {
+    let mut cluster = Cluster::in_two_regions(&[A, B], &[C]);
+    cluster.move_to(&[D, E, F]);
+    cluster.start_all(&[D, E]);
+    cluster.advance(5 * SECOND);
+
+    for id in [A, B, D, E, C] {
+        let value = format!("from {id:?}");
+        cluster.must_put(id, "k", value.clone());
+        cluster.advance(3 * SECOND);
+
+        for reader in [A, B, D, C] {
+            let found = cluster.value(reader, "k");
+            assert_eq!(found, Some(Bytes::from(value.clone())), "at {reader:?}");
+        }
+    }
+}
+
 #[test]
 fn a_deletion_goes_on_after_a_restart() {
     let rows_of = |store: &Memory| ReplicaWipe::new(PARTITION, 1).next_rows(store).unwrap();

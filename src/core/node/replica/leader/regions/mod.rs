@@ -184,11 +184,13 @@ impl Leading<'_> {
         let Some(replicator) = &mut self.leader.replicator else {
             return;
         };
-        // A follower here may have forwarded the message.
-        let replicas = step.layout().replicas(self.partition, region);
+        // A follower here may have forwarded the message. The leader there need not be in the layout: its partition may wait to move.
+        let layout = step.layout();
+        let is_direct = layout.nodes.get(&from) == Some(&region)
+            && !layout.replicas(self.partition, region).is_empty();
+
         // What a leader has queued still arrives after its successor's first status.
-        let is_from_leader =
-            replicas.contains(&from) && !matches!(message, RegionMessage::Stream(_));
+        let is_from_leader = is_direct && !matches!(message, RegionMessage::Stream(_));
         if is_from_leader && self.leader.region_leaders.insert(region, from) != Some(from) {
             replicator.on_new_path(region);
             self.leader.watermarks.is_due = true;
