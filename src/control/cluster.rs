@@ -42,7 +42,7 @@ pub trait Cluster: Send + Sync + 'static {
     /// Sends a request to a partition, and waits for a limited time.
     fn call(&self, request: Request, timeout: Duration) -> BoxFuture<'_, Outcome>;
 
-    /// Has a node [answer](crate::answer) a question. That may be this node. Long round trips extend the timeout.
+    /// Has a node [answer](crate::answer()) a question. That may be this node. Long round trips extend the timeout.
     ///
     /// The question takes a relay if the direct link fails, so it may arrive late and several times.
     fn ask(

@@ -83,7 +83,7 @@ pub(crate) struct BriefBacklog {
     pub(crate) changes: u64,
 }
 
-/// Whether [`answer`](crate::answer) knows a question. The console answers the others.
+/// Whether [`answer`](crate::answer()) knows a question. The console answers the others.
 pub fn is_for_control(question: &[u8]) -> bool {
     serde_json::from_slice::<Question>(question).is_ok()
 }

@@ -247,8 +247,8 @@ const RULES: &[Rule] = &[
     rule(
         "strong: the next region leads while the first is away",
         "node/replica/group/leadership.rs",
-        "if is_strong { usize::MAX } else { 1 }",
-        "1",
+        "is_strong || must_hand_over;",
+        "must_hand_over;",
     ),
     rule(
         "strong: a change is complete when the new members are committed",

@@ -233,9 +233,6 @@ impl World {
             for line in &entry.changes {
                 self.note(event_of(line, &entry.by), line);
 
-                if let Some(keyspace) = line.strip_prefix("drop keyspace ") {
-                    self.clients.on_dropped(keyspace);
-                }
                 if let Some(region) = self.operator.doomed.filter(|_| line.starts_with("give up")) {
                     self.clients.forget_writes_of(region);
                 }
@@ -337,9 +334,23 @@ impl World {
             return None;
         }
 
+        // The groups of a new keyspace do not begin while nodes of their region are away, which might have had them.
+        let no_testimonies = BTreeMap::new();
+        let census = self.census(&no_testimonies);
+        let awaits_founders = |region: RegionId| {
+            let is_unfounded =
+                |id: &GroupId| id.0 == region && !self.checks.groups.contains_key(id);
+            let mut nodes = self.newest.layout.nodes.iter();
+
+            census.groups().keys().any(is_unfounded)
+                && nodes.any(|(node, of)| *of == region && !awake.contains(node))
+        };
+
         let is_away = |wait: &Wait| match wait {
             Wait::Node(node, _) => !awake.contains(node),
-            Wait::Region(region, _) => has_lost_majority(*region, false),
+            Wait::Region(region, _) => {
+                has_lost_majority(*region, false) || awaits_founders(*region)
+            }
             Wait::Job(..) => false,
         };
         self.unfinished_jobs().into_iter().find_map(|job| {

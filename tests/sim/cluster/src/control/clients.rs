@@ -34,8 +34,6 @@ pub(super) struct Clients {
     pub(super) deleted: Vec<(Key, u64)>,
     /// The keys that have yet to be erased, each with the node that works on it.
     pub(super) erasures: BTreeMap<Key, Option<NodeId>>,
-    /// The keyspaces that were dropped, because the change that had created them was cancelled. Their keys are not read back.
-    dropped: BTreeSet<String>,
     /// The keys that a region has not shown as they must be, and whether they must exist.
     unseen: BTreeSet<(Key, RegionId, bool)>,
 }
@@ -44,10 +42,6 @@ impl Clients {
     /// A region was given up, so its last writes may be lost.
     pub(super) fn forget_writes_of(&mut self, region: RegionId) {
         self.acknowledged.retain(|(_, of)| *of != region);
-    }
-
-    pub(super) fn on_dropped(&mut self, keyspace: &str) {
-        self.dropped.insert(keyspace.to_owned());
     }
 
     pub(super) fn on_process_ended(&mut self, node: NodeId) {
@@ -170,11 +164,6 @@ impl World {
 
     /// Has any node work on each erasure that has none. Its region may not have got the key yet.
     pub(super) fn continue_erasures(&mut self) {
-        let Clients {
-            erasures, dropped, ..
-        } = &mut self.clients;
-        erasures.retain(|key, _| !dropped.contains(&key.keyspace));
-
         let erasures = self.clients.erasures.iter();
         let idle = erasures.filter(|(_, worker)| worker.is_none());
 
@@ -219,8 +208,7 @@ impl World {
         let written = clients.acknowledged.iter().map(|(key, _)| (key, true));
         let deleted = clients.deleted.iter().map(|(key, _)| (key, false));
 
-        let is_kept = |(key, _): &(&Key, bool)| !clients.dropped.contains(&key.keyspace);
-        for (key, must_exist) in written.chain(deleted).filter(is_kept) {
+        for (key, must_exist) in written.chain(deleted) {
             self.simulation.count("acknowledged writes");
             let regions = self.newest.topology.regions.iter();
             let reads = regions.map(|it| (key.clone(), it.id, must_exist));

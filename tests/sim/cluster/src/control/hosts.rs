@@ -61,7 +61,7 @@ impl World {
                     Watch::pause(cluster).await;
                 }
             };
-            join(watching, sterna_control::run(cluster)).await;
+            join(watching, Box::pin(sterna_control::run(cluster))).await;
         };
         self.spawn(node, run, |_, ()| Ok(()));
         Ok(())
@@ -282,7 +282,8 @@ impl World {
         let mut facts = server.facts();
         facts.view = Arc::new(view);
 
-        for (gone, _) in host.greeted.extract_if(.., |it, _| !peers.contains(it)) {
+        let closed = Vec::from_iter(host.greeted.extract_if(.., |it, _| !peers.contains(it)));
+        for (gone, _) in &closed {
             Arc::make_mut(&mut facts.membership).on_closed(gone.0.into());
         }
 
@@ -302,6 +303,14 @@ impl World {
         let topology = Arc::clone(&facts.current.topology);
         let listed = peers.into_iter().filter(|it| topology.node(*it).is_some());
         facts.peers = listed.map(|it| (it, CLUSTER_VERSION)).collect();
+
+        // A frozen peer does not see its connection end, but must greet on the next one.
+        for (gone, _) in closed {
+            let other = self.hosts.get_mut(&gone);
+            if let Some(last) = other.and_then(|it| it.greeted.get_mut(&node)) {
+                *last = None;
+            }
+        }
 
         for (peer, greeting) in greetings {
             if let Some(other) = self.hosts.get_mut(&peer) {

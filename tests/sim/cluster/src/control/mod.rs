@@ -155,6 +155,7 @@ impl World {
         self.start_all();
         self.run_until("with all nodes", 12 * OUT_AFTER, |it| {
             it.release_a_node();
+            it.repeat_forced_removal();
             it.unfinished_work()
         })?;
         self.purge_all_nodes()?;

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 use sterna_control::{Cluster, Current, change_metadata};
-use sterna_core::{Duration, NodeId, RegionId};
+use sterna_core::{Duration, Feature, NodeId, RegionId};
 use sterna_placement::{MetadataChange, Revision};
 use sterna_test_support::history::SimResult;
 
@@ -68,6 +68,7 @@ impl Operator {
 
     pub(super) fn go_to_bed(&mut self) {
         self.ambush = None;
+        self.late_victims = None;
     }
 }
 
@@ -78,7 +79,8 @@ impl World {
             return Ok(());
         };
         if self.operator.late_victims.is_some() {
-            self.force_removal(at);
+            let (epoch, text) = (self.newest.revision.epoch, self.operator.file.text());
+            self.force(at, MetadataChange::Topology { epoch, text });
         }
 
         let nodes = self.simulation.nodes();
@@ -183,15 +185,32 @@ impl World {
             .try_for_each(|it| self.kill_for_good(it))
     }
 
-    /// Types the forced change. It is refused while another region does not answer.
-    fn force_removal(&mut self, at: NodeId) {
+    /// Below cluster version 12, a node forgets a forced removal when it restarts. The manual then says to repeat the command.
+    pub(super) fn repeat_forced_removal(&mut self) {
+        let Current {
+            revision, topology, ..
+        } = &self.newest;
+        let may_be_forgotten = self.operator.forces
+            && self.operator.doomed.is_some()
+            && !topology.leaving.is_empty()
+            && !Feature::StoredRemovals.is_in(revision.cluster_version);
+
+        let finish = MetadataChange::Finish {
+            epoch: revision.epoch,
+        };
+
+        if may_be_forgotten && let Some(at) = self.any_awake() {
+            self.force(at, finish);
+        }
+    }
+
+    /// Types a forced change. It is refused while another region does not answer.
+    fn force(&mut self, at: NodeId, change: MetadataChange) {
         if Some(self.simulation.region_of(at)) == self.operator.doomed {
             return;
         }
 
-        let (epoch, text) = (self.newest.revision.epoch, self.operator.file.text());
         let work = async move |cluster: &dyn Cluster| {
-            let change = MetadataChange::Topology { epoch, text };
             change_metadata(cluster, change, "ada".to_owned(), true).await
         };
 
@@ -222,7 +241,11 @@ impl World {
 
         match stage {
             Stage::Moving => {
-                if let Some(before) = revision.unfinished.first() {
+                // A drop could be undone for an hour, but the simulated nodes delete its data much sooner.
+                let keyspaces = |text: &str| text.matches("[[keyspace]]").count();
+                let drops_none = |it: &&String| keyspaces(it) == keyspaces(&revision.text);
+
+                if let Some(before) = revision.unfinished.first().filter(drops_none) {
                     self.apply(at, "cancelled changes", before.clone());
                 }
             }

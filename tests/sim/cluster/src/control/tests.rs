@@ -33,22 +33,18 @@ const EVENTS: &[&str] = &[
     "switches",
 ];
 
-/// So many seeds always run. More follow until each kind of event has occurred.
-const SEEDS_MIN: u64 = 30;
-const SEEDS_MAX: u64 = 200;
+/// Few seeds leave a region stuck after a forced change. This one does.
+const SEED_WITH_STUCK_REGION: u64 = 102;
 
 #[test]
 fn all_jobs_end_and_none_makes_things_worse() {
     let mut counts = Counts::new();
-
-    for seed in 0.. {
-        let missing = Vec::from_iter(EVENTS.iter().filter(|it| !counts.contains_key(**it)));
-        if missing.is_empty() && seed >= SEEDS_MIN {
-            break;
-        }
-
-        assert!(seed < SEEDS_MAX, "no seed has {missing:?}");
+    for seed in (0..30).chain([SEED_WITH_STUCK_REGION]) {
         assert_eq!(run_seed(seed, false, &mut counts), Ok(()), "seed {seed}");
+    }
+
+    for event in EVENTS {
+        assert!(counts.contains_key(event), "no seed has {event}");
     }
 }
 
