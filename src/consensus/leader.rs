@@ -190,8 +190,10 @@ impl Raft {
         if accepted > self.log.last().index || durable > accepted {
             return Err(Error::Invalid("acknowledges entries that do not exist"));
         }
+
+        let leader_round = leader.round;
         if let Some(follower) = leader.on_response(from, round, self.now)? {
-            follower.on_accepted(accepted, durable, self.log.available_after());
+            follower.on_accepted(accepted, durable, self.log.available_after(), leader_round);
             self.update_commit();
         }
         Ok(())
@@ -211,7 +213,7 @@ impl Raft {
             return Err(Error::Invalid("rejects entries that do not exist"));
         }
         if let Some(follower) = leader.on_response(from, round, self.now)? {
-            follower.on_rejected(prev, retry_prev, self.log.available_after());
+            follower.on_rejected(prev, retry_prev, self.log.available_after(), round);
         }
         Ok(())
     }

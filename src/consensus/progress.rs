@@ -25,6 +25,8 @@ pub enum ProgressState {
 pub struct Progress {
     /// The last entry of the leader's log that the follower has on disk (`matchIndex` in the paper).
     pub durable: LogIndex,
+    /// The leader's round when `durable` last rose. The follower had these entries before it got any message of a later round.
+    durable_since: u64,
     /// How the leader sends entries to it.
     pub state: ProgressState,
     /// The next entry to send.
@@ -42,6 +44,7 @@ impl Progress {
     pub(crate) fn new(next: LogIndex, now: u64) -> Self {
         Self {
             durable: 0,
+            durable_since: 0,
             state: ProgressState::Probe { is_waiting: false },
             next,
             last_contact: now,
@@ -63,8 +66,13 @@ impl Progress {
         accepted: LogIndex,
         durable: LogIndex,
         log_start: LogIndex,
+        leader_round: u64,
     ) {
-        self.durable = self.durable.max(durable);
+        if durable > self.durable {
+            self.durable = durable;
+            self.durable_since = leader_round;
+        }
+
         match self.state {
             ProgressState::Replicate => {}
             ProgressState::Snapshot if accepted < log_start => {}
@@ -75,13 +83,19 @@ impl Progress {
         }
     }
 
-    /// The follower lacks the entry `prev`.
+    /// The follower lacked the entry `prev` when it got a message of `round`.
     pub(crate) fn on_rejected(
         &mut self,
         prev: LogIndex,
         retry_prev: LogIndex,
         log_start: LogIndex,
+        round: u64,
     ) {
+        // The follower has deleted its log since it acknowledged this entry, so it must get everything again.
+        if prev <= self.durable && round > self.durable_since {
+            self.durable = 0;
+        }
+
         // After a lost message, the follower rejects all that were in flight. React to the first rejection only.
         let is_old = match self.state {
             // If `prev` was compacted meanwhile, `next` has moved.

@@ -251,3 +251,18 @@ fn a_replica_that_fetches_a_snapshot_votes_as_if_it_had_its_log() {
     cluster.tick(50);
     assert_eq!(cluster.leader(), None);
 }
+
+/// No new entry is needed for that: the rejection of a heartbeat is enough.
+#[test]
+fn a_leader_refills_a_follower_that_has_deleted_acknowledged_entries() {
+    let mut cluster = Cluster::new(&[A, B, C], &[]);
+    let position = cluster.propose(A);
+    cluster.settle();
+
+    let forgotten = cluster.replica(B).forget_log();
+    cluster.replica(B).on_synced(forgotten.id);
+    cluster.tick(10);
+
+    assert_eq!(cluster.leader(), Some(A));
+    assert_eq!(cluster.replica(B).last(), position);
+}
