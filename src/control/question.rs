@@ -38,8 +38,8 @@ pub(crate) enum PurgeQuestion {
     Files(u64),
     /// Gets the progress of the purge with this id, if the node runs it.
     Progress(u64),
-    /// [`Self::Files`] in a purge that goes on without these nodes. Since cluster version 12.
-    FilesWithout(u64, BTreeSet<NodeId>),
+    /// Has the log entries deleted that are archived only for these nodes, without which a purge goes on. Since cluster version 12.
+    AbandonArchives(BTreeSet<NodeId>),
     /// Gets [`ForeignFiles`](sterna_wire::purge::ForeignFiles). Release 0.6.0 answers that it does not know the question.
     ForeignFiles,
     /// Has the store stop its work on the purges up to this id. Release 0.6.0 answers that it does not know the question.

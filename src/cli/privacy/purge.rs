@@ -71,7 +71,7 @@ impl PurgeArgs {
             Some(PurgeAction::Status) => client.get_json(PATH).await?.body,
             Some(PurgeAction::Cancel) => {
                 let purges = client.delete_json(PATH).await?.body;
-                writeln!(notes, "all purges are cancelled")?;
+                writeln!(notes, "any purge that was running or waiting is cancelled")?;
                 purges
             }
             None => {
@@ -247,8 +247,8 @@ fn covers_all_files(purge: &CompletedPurge) -> bool {
 pub(super) fn remains(purge: &CompletedPurge) -> Vec<String> {
     let missing = purge.missing_nodes.iter().map(|node| {
         format!(
-            "Not purged: node {node} was away, and still has the data. Another purge begins when it returns, and may take an hour; \
-             `sterna purge status` shows when that is complete. If the node is gone for good, remove it and wipe its disk."
+            "Not purged: node {node} was away, and has the data until the next purge is complete. That begins when the node \
+             returns; see `sterna purge status`. If the node is gone for good, remove it and wipe its disk."
         )
     });
     let mut sentences = Vec::from_iter(missing);

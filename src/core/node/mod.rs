@@ -259,7 +259,7 @@ impl Node {
                 self.dirty.extend(self.replicas.keys());
             }
             Input::PurgeLogs(id, indexes) => {
-                let unpurged = self.purge_logs(&indexes);
+                let unpurged = self.purge_logs(clocks, &indexes);
                 self.services.outputs.push(Output::LogsPurged(id, unpurged));
             }
             Input::AbandonArchives(nodes) => self.abandon_archives_for(&nodes),

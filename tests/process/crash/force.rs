@@ -391,6 +391,28 @@ async fn the_last_node_of_a_region_sends_its_backlog_before_force_gives_it_up() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forced_removal_goes_on_without_its_command_after_a_restart() {
+    let text = topology("restart", &[("us", 1), ("eu", 3)]);
+    let mut cluster = ProcessCluster::launch(&(text.clone() + SLOW_LINK)).await;
+    cluster.kill(&["eu-2", "eu-3"]);
+    let keys = write_backlog(&cluster, "eu-1", "default").await;
+
+    // The backlog keeps the region from being given up before the restart.
+    cluster.write("next.toml", without(&text, "eu"));
+    let force = cluster.command("us-1", "topology apply next.toml --force --yes");
+    cluster.spawn("force", force);
+    cluster.wait_for_log("force", "in progress; ").await;
+    let history = cluster.succeed("us-1", "topology history");
+    assert!(!history.contains("give up running"), "{history}");
+    cluster.kill(&["force", "us-1"]);
+
+    cluster.start("us-1");
+    cluster.ended("eu-1").await;
+    assert_has(&cluster.log("eu-1"), &["was removed"]);
+    assert_has_backlog(&cluster, "us-1", "default", &keys).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn force_gives_up_no_node_that_answers_through_another() {
     let text = topology("partial", &[("us", 1), ("eu", 3)]);
     let text = with_ports(&text, &["peer_listen"]);

@@ -75,6 +75,20 @@ async fn an_erasure_with_a_purge_writes_a_receipt_even_if_the_home_region_is_out
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_receipt_of_an_erasure_names_a_dead_node_as_not_purged() {
+    let text = format!("out_after_s = 10\n{}", topology("receipt", &[("us", 3)]));
+    let mut cluster = ProcessCluster::launch(&text).await;
+    cluster.retry("us-1", "put ada 1").await;
+
+    cluster.kill(&["us-3"]);
+    cluster.retry("us-1", "put ada 2").await;
+    cluster.expect(1, "us-1", "erase ada --purge --receipt receipt");
+
+    assert_has(&cluster.read("receipt"), &["us-1, us-2, but NOT from us-3"]);
+    cluster.expect(1, "us-1", "get ada");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_needs_the_regions_of_its_keyspace_and_reaches_every_slow_log() {
     let cluster = launch().await;
     let long = "ada:".repeat(50);

@@ -134,15 +134,6 @@ fn health(cluster: &ProcessCluster, at: &str, node: &str) -> Value {
     nodes.find(|it| it["name"] == node).unwrap().clone()
 }
 
-/// Starts nodes that delete a moved replica after a second, since a purge waits for that.
-fn start_without_grace(cluster: &mut ProcessCluster, nodes: &[impl AsRef<str>]) {
-    for node in nodes {
-        let mut serve = cluster.serve(node.as_ref());
-        serve.env("STERNA_BENCH_DELETE_AFTER_SECONDS", "1");
-        cluster.spawn(node.as_ref(), serve);
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return() {
     // Each dead node has the only replica of some partitions of the cache.
@@ -151,10 +142,7 @@ async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return()
         "out_after_s = 10\n{}{cache}",
         topology("dead", &[("us", 4)])
     );
-    let mut cluster = ProcessCluster::new(&text);
-    let nodes = cluster.nodes();
-    start_without_grace(&mut cluster, &nodes);
-    cluster.ready_all(&nodes).await;
+    let mut cluster = ProcessCluster::launch(&text).await;
 
     // With so many keys, each node has some.
     let mut rng = seeded_rng();
@@ -215,7 +203,7 @@ async fn the_living_nodes_purge_without_dead_ones_which_purge_when_they_return()
         fs::create_dir(aside).unwrap();
     }
 
-    start_without_grace(&mut cluster, &dead);
+    cluster.start_each(&dead);
     await_purges(&cluster, "us-1", "all nodes have purged", |it| {
         it["completed"][0].is_object() && it["partial"].is_null()
     })

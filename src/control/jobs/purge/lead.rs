@@ -11,7 +11,7 @@ use sterna_placement::{Keyspace, Topology};
 use sterna_wire::purge::{CompletedPurge, ForeignFiles, PurgeStage};
 
 use super::absence::{Absences, may_be_away, patience};
-use super::nodes::{Unfinished, is_present, purge_files, purge_logs};
+use super::nodes::{Unfinished, abandon_archives, is_present, purge_files, purge_logs};
 use super::partition::{Indexes, PartitionPurge};
 use super::record::{PurgeError, Record, Running};
 use super::tally::Tally;
@@ -323,6 +323,10 @@ impl<'a> Lead<'a> {
         let mut answers = join_all(questions).await;
 
         let skipped = self.leave_out_absent(&mut answers);
+        self.abandon_archives(&answers, &skipped).await;
+
+        // The others keep log entries for a silent node, so that one comes first among the causes.
+        answers.sort_by_key(|(_, answer)| !answer.as_ref().is_err_and(|it| it.is_absent));
 
         // Replicas that move may need a node that is left out. It is then the real cause of the others' wait.
         if answers.iter().any(|(_, answer)| answer.is_err()) {
@@ -339,15 +343,15 @@ impl<'a> Lead<'a> {
     /// Waits until each node has replaced its files, or is left out. One that joins meanwhile takes part.
     async fn replace_files(&mut self) -> Purged {
         let mut purged = Purged::new();
-        let mut missing = self.purge.skipped.clone();
 
         loop {
             self.refresh();
-            let mut answers = self.ask_stores(&mut purged, &missing).await;
+            let mut answers = self.ask_stores(&mut purged).await;
 
             // A node that has left only in this stage has a clean state, so it can go on if it returns in time.
-            missing = self.leave_out_absent(&mut answers);
+            let mut missing = self.leave_out_absent(&mut answers);
             missing.extend(&self.purge.skipped);
+            self.abandon_archives(&answers, &missing).await;
 
             if self.note_answers(PurgeStage::Files, answers) {
                 return purged;
@@ -357,15 +361,13 @@ impl<'a> Lead<'a> {
     }
 
     /// Asks each node once that has yet to replace its files, and adds those to `purged` that are done.
-    async fn ask_stores(&self, purged: &mut Purged, missing: &BTreeSet<NodeId>) -> Answers {
+    async fn ask_stores(&self, purged: &mut Purged) -> Answers {
         let (cluster, id) = (self.cluster, self.purge.id);
         let nodes = self.topology.nodes().map(|it| it.id);
         let nodes = nodes.filter(|it| !self.purge.skipped.contains(it));
         let (done, pending): (Vec<_>, Vec<_>) = nodes.partition(|it| purged.contains_key(it));
 
-        let questions = pending
-            .iter()
-            .map(|it| purge_files(cluster, *it, id, missing));
+        let questions = pending.iter().map(|it| purge_files(cluster, *it, id));
         let replies = join_all(Vec::from_iter(questions)).await;
 
         let mut answers = Answers::from_iter(done.into_iter().map(|it| (it, Ok(()))));
@@ -374,6 +376,17 @@ impl<'a> Lead<'a> {
             answers.push((node, answer));
         }
         answers
+    }
+
+    /// An unfinished node may only be waiting until the `missing` ones no longer need its archived log entries.
+    async fn abandon_archives(&self, answers: &Answers, missing: &BTreeSet<NodeId>) {
+        if missing.is_empty() {
+            return;
+        }
+
+        let unfinished = answers.iter().filter(|(_, answer)| answer.is_err());
+        let orders = unfinished.map(|(node, _)| abandon_archives(self.cluster, *node, missing));
+        join_all(Vec::from_iter(orders)).await;
     }
 
     /// Removes the answers of the nodes that have been absent for too long, and returns these nodes.

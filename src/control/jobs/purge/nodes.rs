@@ -41,9 +41,9 @@ pub(crate) async fn answer(
             encode(&unpurged.ok_or("it is stopping")?)
         }
         PurgeQuestion::Files(id) => encode(&advance_store(cluster, id).await?),
-        PurgeQuestion::FilesWithout(id, missing) => {
+        PurgeQuestion::AbandonArchives(missing) => {
             cluster.abandon_archives(missing).await;
-            encode(&advance_store(cluster, id).await?)
+            encode(&())
         }
         PurgeQuestion::ForeignFiles => encode(&list_foreign_files(cluster).await?),
         PurgeQuestion::Cancel(last_id) => {
@@ -194,7 +194,7 @@ pub(super) async fn purge_logs(
         )
     } else if unpurged.leaving > 0 {
         format!(
-            "keeps old replicas ({}) until an hour after their move, their drop, or the end of a resharding",
+            "keeps old replicas ({}) until they have moved, or until an hour after their drop or the end of a resharding",
             unpurged.leaving
         )
     } else {
@@ -209,21 +209,28 @@ pub(super) async fn is_present(cluster: &dyn Cluster, node: NodeId) -> bool {
     answer.await.is_ok()
 }
 
-/// Succeeds if the node has replaced its files for this purge, which goes on without the `missing` nodes.
+/// Tells a node to keep no log entries for the `missing` ones. The next round repeats that, if the node is still unfinished.
+pub(super) async fn abandon_archives(
+    cluster: &dyn Cluster,
+    node: NodeId,
+    missing: &BTreeSet<NodeId>,
+) {
+    let question = PurgeQuestion::AbandonArchives(missing.clone());
+
+    if let Err(cause) = ask::<()>(cluster, node, question).await {
+        tracing::debug!(%cause, "cannot tell a node that the purge goes on without others");
+    }
+}
+
+/// Succeeds if the node has replaced its files for this purge.
 ///
 /// Returns its foreign files, or `None` if it runs a release that does not look for them.
 pub(super) async fn purge_files(
     cluster: &dyn Cluster,
     node: NodeId,
     id: u64,
-    missing: &BTreeSet<NodeId>,
 ) -> Result<Option<ForeignFiles>, Unfinished> {
-    let question = if missing.is_empty() {
-        PurgeQuestion::Files(id)
-    } else {
-        PurgeQuestion::FilesWithout(id, missing.clone())
-    };
-    let answer = ask(cluster, node, question).await;
+    let answer = ask(cluster, node, PurgeQuestion::Files(id)).await;
 
     Err(match answer.map_err(|it| Unfinished::of_silence(&it))? {
         Some(PurgeStep::Done) => return foreign_files(cluster, node).await,

@@ -75,7 +75,7 @@ pub struct NodeConfig {
     /// From so many log entries a second on one node, it pays to have the leaders of a region there.
     pub colocation_entries_min: u64,
     /// The data of a replica that was removed from its group is deleted after this time. Until then the change can be undone
-    /// without copying the data again.
+    /// without copying the data again. A purge does not wait for it.
     pub delete_after: Duration,
     /// Partitions that had data which is not here: this node has lost it, or has seen a strong partition work elsewhere. They may only be
     /// copied from other replicas, never begin empty.

@@ -6,17 +6,22 @@ use sterna_consensus::LogIndex;
 
 use crate::node::Node;
 use crate::node::cluster::METADATA;
+use crate::node::protocol::ClockReading;
+use crate::node::services::StepContext;
 use crate::node::status::UnpurgedReplicas;
 use crate::{NodeId, PartitionId};
 
 impl Node {
     /// Has the Raft log of each partition compacted up to an entry. Returns the replicas that may still have earlier entries or states.
     ///
-    /// A partition that is not in `indexes` may still have deleted data. So its replica counts as purged only if it is empty.
+    /// A partition that is not in `indexes` may still have deleted data. So its replica counts as purged only if it is empty. And one that
+    /// has moved away is not deleted early, because its partition may have no other copy on a living node.
     pub(in crate::node) fn purge_logs(
         &mut self,
+        clocks: ClockReading,
         indexes: &BTreeMap<PartitionId, LogIndex>,
     ) -> UnpurgedReplicas {
+        let step = &mut StepContext::new(clocks, &self.context, &mut self.services);
         let layout = &self.context.config.layout;
         let mut unpurged = UnpurgedReplicas {
             epoch: layout.epoch,
@@ -28,6 +33,9 @@ impl Node {
         let replicas = self.replicas.iter_mut();
         for (partition, replica) in replicas.filter(|(it, _)| it.keyspace != METADATA) {
             if !layout.is_own(*partition) {
+                if indexes.contains_key(partition) {
+                    replica.delete_if_moved(step);
+                }
                 unpurged.leaving += 1;
                 continue;
             }

@@ -2,10 +2,6 @@
 
 use sterna_consensus::Raft;
 
-use crate::Duration;
-use crate::node::context::Context;
-use crate::node::protocol::DiskSpace;
-
 use super::Replica;
 
 impl Replica {
@@ -22,14 +18,8 @@ impl Replica {
         !self.may_have_changes() && self.snapshot_fetch.is_none() && !self.disk.is_clearing()
     }
 
-    /// How long the data stays after the replica has left. A copy without a seal has nothing that an operator could want back.
-    pub(super) fn deletion_delay(&self, context: &Context) -> Duration {
-        let is_unsealed_copy = self.past.was_copy && self.applied.state.coverage.applied.is_empty();
-
-        if is_unsealed_copy && context.disk_space > DiskSpace::Enough {
-            Duration::ZERO
-        } else {
-            context.config.delete_after
-        }
+    /// Whether this replica was part of a growth's copy that has no seal. That has nothing that an operator could want back.
+    pub(super) fn is_unsealed_copy(&self) -> bool {
+        self.past.was_copy && self.applied.state.coverage.applied.is_empty()
     }
 }

@@ -416,6 +416,7 @@ impl Replica {
             Body::AppendEntries { .. } | Body::SnapshotNeeded { .. }
         ) {
             self.room.on_leader_heard(step.clocks.time);
+            self.leaving.on_leader_heard(step.clocks.time);
         }
 
         let Some(raft) = &mut self.raft else {
@@ -764,11 +765,14 @@ impl Replica {
     }
 
     /// Has the log compacted up to an entry, once that is applied. Returns whether both are done.
+    ///
+    /// The entries must also have left the archive. From there, a leader would send them to the next new member.
     pub(super) fn purge_log(&mut self, index: LogIndex) -> bool {
         self.log_compaction.purge_until(index);
 
         let applied = self.applied.state.last_applied.index;
-        applied.min(self.disk.synced_start()) >= index
+        let kept_after = self.archive.start().unwrap_or(LogIndex::MAX);
+        applied.min(self.disk.synced_start()).min(kept_after) >= index
     }
 
     /// Periodic work.

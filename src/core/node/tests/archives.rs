@@ -63,13 +63,25 @@ fn a_purge_deletes_the_archive_of_a_node_only_if_it_goes_on_without_that_node() 
     assert_eq!(copies(&cluster), 1);
 }
 
+/// A new member would get the archived entries, and so the deleted data.
+#[test]
+fn a_replica_is_not_purged_while_it_has_earlier_entries_in_its_archive() {
+    let (mut cluster, _absent) = with_absent_node();
+    let raft = cluster.machine(A).node.replicas[&PARTITION].raft().unwrap();
+    let index = raft.log_start().index;
+    assert_eq!(cluster.purge_logs(A, &[(PARTITION, index)]).behind, 1);
+
+    cluster.machine(A).node.abandon_archives_for(&[C].into());
+    cluster.advance(SECOND);
+    assert_eq!(cluster.purge_logs(A, &[(PARTITION, index)]).behind, 0);
+}
+
 #[test]
 fn a_replica_with_data_holds_up_a_purge_that_has_left_its_partition_out() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
 
-    let unpurged = cluster.machine(A).node.purge_logs(&BTreeMap::new());
-    assert_eq!(unpurged.behind, 1);
+    assert_eq!(cluster.purge_logs(A, &[]).behind, 1);
 }
 
 #[test]

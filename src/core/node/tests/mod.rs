@@ -331,8 +331,12 @@ impl Cluster {
     fn announce(&mut self) {
         self.layout.epoch += 1;
         for id in Vec::from_iter(self.machines.keys().copied()) {
-            self.input(id, Input::Layout(Box::new(self.layout_of(id))));
+            self.announce_to(id);
         }
+    }
+
+    fn announce_to(&mut self, id: NodeId) {
+        self.input(id, Input::Layout(Box::new(self.layout_of(id))));
     }
 
     /// Tells a node that its store has made no progress for 0.6 s, so that it hands over.
@@ -361,6 +365,13 @@ impl Cluster {
 
     fn machine(&mut self, id: NodeId) -> &mut Machine {
         self.machines.get_mut(&id).expect("a node")
+    }
+
+    /// Asks a node as a purge does in which these partitions are clean from some entry on.
+    fn purge_logs(&mut self, id: NodeId, indexes: &[(PartitionId, u64)]) -> UnpurgedReplicas {
+        let indexes = indexes.iter().copied().collect();
+        let clocks = present(self.now, 0);
+        self.machine(id).node.purge_logs(clocks, &indexes)
     }
 
     /// Cuts the links between a node and some others.

@@ -49,6 +49,71 @@ fn a_partition_moves_to_other_nodes() {
     assert!(!cluster.has_partition(B));
 }
 
+#[test]
+fn a_removed_replica_that_is_added_again_stays_although_its_node_has_an_old_layout() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    cluster.move_to(&[B, C, D]);
+    cluster.start(D);
+    cluster.advance(10 * SECOND);
+
+    cluster.place(US, &[B, C, A]);
+    cluster.layout.epoch += 1;
+    for id in [B, C, D] {
+        cluster.announce_to(id);
+    }
+    cluster.advance(10 * SECOND);
+    cluster.must_put(B, "k", "new");
+
+    cluster.now += u64::try_from(DELETE_AFTER.as_micros()).unwrap();
+    cluster.advance(5 * SECOND);
+    assert!(cluster.has_partition(A));
+    assert!(!cluster.has_partition(D));
+
+    cluster.announce_to(A);
+    cluster.stop(B);
+    cluster.advance(5 * SECOND);
+    assert_eq!(cluster.value(A, "k"), Some(Bytes::from("new")));
+}
+
+#[test]
+fn a_purge_deletes_a_moved_replica_early_unless_it_leaves_its_partition_out() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    cluster.move_to(&[B, C, D]);
+    cluster.start(D);
+    cluster.advance(10 * SECOND);
+
+    cluster.purge_logs(A, &[]);
+    cluster.advance(SECOND);
+    assert_eq!(cluster.purge_logs(A, &[(PARTITION, 1)]).leaving, 1);
+
+    cluster.advance(SECOND);
+    assert_eq!(cluster.purge_logs(A, &[(PARTITION, 1)]).leaving, 0);
+    assert!(!cluster.has_partition(A));
+    assert_eq!(cluster.value(A, "k"), Some(Bytes::from("v")));
+}
+
+#[test]
+fn a_purge_keeps_a_replica_that_is_still_needed_or_was_dropped() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.must_put(A, "k", "v");
+    let outlasts_a_purge = |cluster: &mut Cluster| {
+        cluster.advance(10 * SECOND);
+        cluster.purge_logs(A, &[(PARTITION, 1)]);
+        cluster.advance(SECOND);
+        cluster.has_partition(A)
+    };
+
+    // The new node is down, so the move cannot begin.
+    cluster.move_to(&[B, C, D]);
+    assert!(outlasts_a_purge(&mut cluster));
+
+    cluster.layout.keyspaces.remove(&PARTITION.keyspace);
+    cluster.announce();
+    assert!(outlasts_a_purge(&mut cluster));
+}
+
 /// The move does not begin while a new node is missing, so none of the new replicas hears from the leader.
 #[test]
 fn a_partition_that_waits_to_leave_all_its_nodes_serves_everywhere() {

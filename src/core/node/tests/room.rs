@@ -375,10 +375,10 @@ fn one_low_disk_of_three_does_not_keep_a_new_region_from_serving() {
     }
 }
 
-#[test]
-fn a_growth_is_aborted_if_only_a_follower_lacks_room() {
-    const GROWN: KeyspaceId = KeyspaceId(2);
+const GROWN: KeyspaceId = KeyspaceId(2);
 
+/// A cluster whose keyspace has just begun to grow into [`GROWN`].
+fn growing() -> Cluster {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.must_put(A, "k", "v");
 
@@ -395,6 +395,29 @@ fn a_growth_is_aborted_if_only_a_follower_lacks_room() {
         is_closed: false,
     });
     cluster.announce();
+    cluster
+}
+
+#[test]
+fn the_copy_of_a_growth_that_is_aborted_before_its_switch_is_deleted_at_once() {
+    let mut cluster = growing();
+    let has_copy = |cluster: &mut Cluster| {
+        let mut partitions = cluster.machine(A).node.replicas.keys();
+        partitions.any(|it| it.keyspace == GROWN)
+    };
+    cluster.advance(5 * SECOND);
+    assert!(has_copy(&mut cluster));
+
+    cluster.layout.keyspaces.remove(&GROWN);
+    cluster.layout.growth = None;
+    cluster.announce();
+    cluster.advance(5 * SECOND);
+    assert!(!has_copy(&mut cluster));
+}
+
+#[test]
+fn a_growth_is_aborted_if_only_a_follower_lacks_room() {
+    let mut cluster = growing();
     set_space(&mut cluster, C, DiskSpace::Borrowed);
     cluster.advance(5 * SECOND);
 

@@ -6,6 +6,10 @@ use crate::{Duration, PartitionId, Time};
 /// How often a replica that should leave asks whether it has been removed.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
+/// The shortest time for which a replica stays after it has left. The news of its removal may be late, and a leader that has added it
+/// again must have time to show that.
+pub(crate) const DELETE_SOON: Duration = Duration::from_secs(3);
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Leaving {
     /// The replica stays.
@@ -43,6 +47,13 @@ impl Leaving {
     pub(super) fn on_removed(&mut self, now: Time) {
         if matches!(self, Self::Member(_)) {
             *self = Self::Removed(now);
+        }
+    }
+
+    /// A leader may add a removed replica again before its node has that layout. The group then relies on its log.
+    pub(crate) fn on_leader_heard(&mut self, now: Time) {
+        if matches!(self, Self::Removed(_)) {
+            *self = Self::Member(now);
         }
     }
 

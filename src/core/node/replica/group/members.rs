@@ -16,9 +16,9 @@ use crate::node::services::StepContext;
 use crate::node::store::{Applied, encode};
 use crate::node::timing::QUORUM_LOST_AFTER;
 use crate::state::Command;
-use crate::{PartitionId, Time};
+use crate::{Duration, PartitionId, Time};
 
-use super::leaving::Leaving;
+use super::leaving::{DELETE_SOON, Leaving};
 
 /// A follower that lacks fewer log entries than this has caught up. Writes wait for the rest if it becomes the leader.
 const LAG_MAX: u64 = 100;
@@ -316,7 +316,23 @@ impl Replica {
 
     /// Deletes the data if this replica was removed from its group long ago.
     pub(crate) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
-        let delay = self.deletion_delay(step.context);
+        let delay = if self.is_unsealed_copy() {
+            DELETE_SOON
+        } else {
+            step.context.config.delete_after
+        };
+        self.delete_after(delay, step);
+    }
+
+    /// Deletes the data early if the group goes on elsewhere, since it would only save a copy if the move were undone. A replica of a
+    /// dropped keyspace stays, because the undoing of the drop needs it.
+    pub(crate) fn delete_if_moved(&mut self, step: &mut StepContext<'_>) {
+        if matches!(self.leaving, Leaving::Removed(_)) {
+            self.delete_after(DELETE_SOON, step);
+        }
+    }
+
+    fn delete_after(&mut self, delay: Duration, step: &mut StepContext<'_>) {
         if self.disk.is_clearing() || !self.leaving.is_over(step.clocks.time, delay) {
             return;
         }

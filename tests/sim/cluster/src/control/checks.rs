@@ -235,6 +235,9 @@ impl World {
 
                 if let Some(region) = self.operator.doomed.filter(|_| line.starts_with("give up")) {
                     self.clients.forget_writes_of(region);
+
+                    // A survivor founds a group anew if all its replicas were given up.
+                    self.simulation.states.retain(|(of, ..), _| *of != region);
                 }
             }
         }

@@ -44,7 +44,7 @@ const STEPS_PER_ROUND: u64 = 10;
 /// `out_after_s` of each cluster.
 const OUT_AFTER: u64 = 10 * SECOND;
 const NIGHT: u64 = 45 * SECOND;
-/// A purge waits until the replicas that have moved are deleted.
+/// A purge waits until the replicas that a growth has replaced are deleted.
 const DELETE_AFTER: Duration = Duration::from_secs(5);
 
 struct World {

@@ -54,7 +54,7 @@ impl Operator {
     pub(super) fn draw(rng: &mut Rng, is_careful: bool) -> Self {
         let file = File::draw(rng);
         let doomed_number = file.dispensable_region(rng);
-        let doomed_number = doomed_number.filter(|_| rng.u8(..if is_careful { 6 } else { 2 }) == 0);
+        let doomed_number = doomed_number.filter(|_| !is_careful || rng.u8(..6) == 0);
 
         Self {
             file,
