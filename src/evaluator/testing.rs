@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluation, EvictionWork,
-    Statement, Task,
+    RegionRank, Statement, Task,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId, Wall};
@@ -46,6 +46,7 @@ pub(crate) fn round_of(tasks: Vec<Task>) -> EvalRound {
         earliest_expiry: Wall(0),
         sweep: None,
         is_single_region: false,
+        rank: RegionRank::ALONE,
         has_ordered_lists: false,
         is_space_low: false,
         cache: EvictionWork::default(),

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use sterna_consensus::{Entry, Payload};
 use sterna_core::evaluation::{
-    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluated, EvictionWork, Reply,
+    Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluated, EvictionWork, RegionRank, Reply,
     RoundOutcome, Statement, Task, TaskOutcome,
 };
 use sterna_core::node::{Applied, Applier, Input, StoreOp, encode};
@@ -205,6 +205,7 @@ pub(super) fn increment_round(key: String) -> Box<EvalRound> {
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,
         is_single_region: false,
+        rank: RegionRank::ALONE,
         has_ordered_lists: false,
         is_space_low: false,
         key_bytes_max: 100,

@@ -35,7 +35,6 @@ merge = "siblings"
 [[keyspace]]
 name = "redis"
 merge = "redis"
-ordered_lists = true
 
 # For clients of DynamoDB.
 [[keyspace]]

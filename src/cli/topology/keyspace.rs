@@ -159,9 +159,8 @@ struct Settings {
     /// all writes at the pace of its slowest link; --causal=false turns it off
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     causal: Option<bool>,
-    /// For Redis keyspaces: what several regions push to a list at once stays whole and in the order of time, as a chat needs. Otherwise
-    /// their items alternate; --ordered-lists=false turns it off
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Has an effect only until the upgrade from 0.6.0 is finished. From then on, concurrent pushes to a list always stay whole
+    #[arg(long, hide = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     ordered_lists: Option<bool>,
     /// For Redis keyspaces: refuse a command within this time, from 2s to 30s, if no leader serves it, as in a region that is cut off from a
     /// strong keyspace; or `none` [default: commands may wait for 30 s]

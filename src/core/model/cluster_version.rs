@@ -50,6 +50,10 @@ pub enum Feature {
     StoredRemovals,
     /// Nodes answer the controller with a short report. Before, it must ask for that of the console.
     BriefReports,
+    /// What regions push to a list at the same time stays whole and in order, without `ordered_lists`.
+    OrderedLists,
+    /// Regions choose different ids for the entries of every stream, and not only of those with a consumer group.
+    UniqueEntryIds,
 }
 
 impl Feature {
@@ -75,6 +79,8 @@ impl Feature {
             | Self::EvenByDefault
             | Self::StoredRemovals
             | Self::BriefReports
+            | Self::OrderedLists
+            | Self::UniqueEntryIds
             | Self::QuestionLane => 12,
         }
     }

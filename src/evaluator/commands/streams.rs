@@ -173,11 +173,16 @@ fn xadd(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         return Ok(Reply::Null);
     }
     let last = stream.map_or(EntryId::ZERO, |stream| stream.history().last);
-    let id = match stream.and_then(|stream| stream.groups.last_of(region)) {
-        // A group would skip an id that it has passed. And `XACK` and `XDEL` cannot tell entries with the same id apart.
-        Some(passed) if matches!(id, NewId::Any) => db.own_id(id.choose(last.max(passed), now)?)?,
-        Some(_) | None => id.choose(last, now)?,
+    let passed = stream.and_then(|stream| stream.groups.last_of(region));
+
+    let id = if matches!(id, NewId::Any) && (passed.is_some() || db.needs_own_ids()) {
+        // A group would skip an id that it has passed.
+        let after = last.max(passed.unwrap_or_default());
+        db.own_id(id.choose(after, now)?)
+    } else {
+        id.choose(last, now)?
     };
+
     db.check_length(fields.iter().map(Bytes::len).sum())?;
     let trimmed = if let Some(trim) = trim {
         let (stream, trim) = for_trim(db, key, trim)?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::state::{load_record, read_record};
-use sterna_core::{Dot, Element, Record, RecordKey, RegionId, State};
+use sterna_core::{Dot, Element, Feature, Record, RecordKey, RegionId, State};
 
 use super::Db;
 use crate::error::Result;
@@ -95,11 +95,13 @@ impl<'a> Db<'a> {
         })
     }
 
+    /// Whether each stream needs [ids of its region](Self::own_id), because `XDEL` and readers cannot tell equal ids apart.
+    pub(crate) fn needs_own_ids(&self) -> bool {
+        Feature::UniqueEntryIds.is_in(self.cluster_version) && !self.life.is_single_region
+    }
+
     /// The smallest id from `id` on that no other region would choose.
-    pub(crate) fn own_id(&self, id: EntryId) -> Result<EntryId> {
-        let state = State::load(self.partition, self.source.store)?;
-        let regions = &state.coverage.incarnations;
-        let rank = regions.keys().position(|region| *region == self.region);
-        Ok(rank.map_or(id, |rank| id.aligned(rank as u64, regions.len() as u64)))
+    pub(crate) fn own_id(&self, id: EntryId) -> EntryId {
+        id.aligned(self.rank.index, self.rank.count)
     }
 }

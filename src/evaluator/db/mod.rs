@@ -16,7 +16,9 @@ pub(crate) mod watches;
 use std::ops::Range;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{Access, CommandBatch, EvalRound, Evaluation, Reply, Wanted};
+use sterna_core::evaluation::{
+    Access, CommandBatch, EvalRound, Evaluation, RegionRank, Reply, Wanted,
+};
 use sterna_core::state::{Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
 use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
 
@@ -61,6 +63,7 @@ pub(crate) struct Db<'a> {
     /// The fields of [`Life`] that are the same for all keys.
     life: Life,
     pub(crate) region: RegionId,
+    rank: RegionRank,
     pub(crate) author: InsertId,
     pub(crate) rng: fastrand::Rng,
     pub(crate) is_space_low: bool,
@@ -126,6 +129,7 @@ impl<'a> Db<'a> {
                 ..Life::default()
             },
             region: round.region,
+            rank: round.rank,
             author,
             rng: fastrand::Rng::with_seed(round.time.now.0),
             is_space_low: round.is_space_low,

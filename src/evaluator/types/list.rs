@@ -3,8 +3,8 @@
 //! Each item has a position, which is the name of its record. Positions sort like bytes. None is used twice: otherwise a region
 //! that changes an old item could replace the new one at its position.
 //!
-//! A push counts on from the item at its end, so the items of concurrent pushes alternate. With `ordered_lists`, it first chooses a
-//! [run](run_at_end) by its time and region, and counts within that.
+//! A push counts on from the item at its end. The items of concurrent pushes would alternate then, so with several regions, it first
+//! chooses a [run](run_at_end) by its time and region, and counts within that.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use sterna_core::evaluation::EvalRound;
 use sterna_core::state::{ElementValue, KeyType};
-use sterna_core::{Element, Filter, KeyChange, RegionId, TrimRange, Wall};
+use sterna_core::{Element, Feature, Filter, KeyChange, RegionId, TrimRange, Wall};
 
 use super::sequence::Sequence;
 use super::value::{Kind, Value, element_bytes};
@@ -55,11 +55,16 @@ pub(crate) struct InsertId {
 impl InsertId {
     pub(crate) fn new(round: &EvalRound, number: u64) -> Self {
         let now = round.time.now;
+
+        // A run makes each position longer, and only concurrent pushes gain from it.
+        let needs_runs =
+            Feature::OrderedLists.is_in(round.cluster_version) && !round.is_single_region;
+
         Self {
             region: round.region,
             // Many rounds have the same millisecond, and the next leader numbers its rounds anew.
             round: (now.0 / 1000) << 20 | number & 0xf_ffff,
-            time: round.has_ordered_lists.then_some(now),
+            time: (needs_runs || round.has_ordered_lists).then_some(now),
         }
     }
 }

@@ -237,7 +237,7 @@ pub struct Keyspace {
     pub priority: Option<Priority>,
     /// Whether it keeps causal order within each partition, if the file says.
     pub causal: Option<bool>,
-    /// Whether concurrent pushes to a list stay whole and in the order of their times, if the file says.
+    /// The file's `ordered_lists`, which only cluster version 11 needs; see [`Feature::OrderedLists`](sterna_core::Feature::OrderedLists).
     pub ordered_lists: Option<bool>,
     /// The time within which a Redis command is refused if no leader serves it, if the file sets one.
     pub refuse_after: Option<Duration>,

@@ -1,6 +1,6 @@
 //! What a chat and a bus of events find in their list and stream after a cut.
 
-use crate::harness::{ProcessCluster, REDIS_KEYSPACE, topology_with, until, with_ports};
+use crate::harness::{ProcessCluster, REDIS_KEYSPACE, topology_with, with_ports};
 
 async fn launch() -> ProcessCluster {
     let text = topology_with("after-a-cut", &[("us", 1), ("eu", 1)], "", REDIS_KEYSPACE);
@@ -8,15 +8,8 @@ async fn launch() -> ProcessCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ordered_lists_keep_pushes_whole() {
+async fn concurrent_pushes_stay_whole_and_in_order() {
     let mut cluster = launch().await;
-    cluster.succeed("us-1", "keyspace set redis --ordered-lists");
-    until("eu knows the option", async || {
-        cluster
-            .succeed("eu-1", "topology get")
-            .contains("ordered_lists")
-    })
-    .await;
 
     cluster.link("cut us eu");
     cluster.redis("us-1").ok("RPUSH chat q1 a1");
@@ -31,17 +24,22 @@ async fn ordered_lists_keep_pushes_whole() {
         let chat = cluster.redis(node).call("LRANGE chat 0 -1");
         assert_eq!(chat, "q1 a1 q2 a2 q3 a3");
     }
+}
 
-    cluster.succeed("us-1", "keyspace set redis --ordered-lists=false");
-    assert!(
-        !cluster
-            .succeed("us-1", "topology get")
-            .contains("ordered_lists")
-    );
-    let replies = cluster
-        .redis("us-1")
-        .call("RPUSH chat q4|LRANGE chat -2 -1");
-    assert_eq!(replies, "7|a3 q4");
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_that_regions_add_in_the_same_millisecond_get_different_ids() {
+    let cluster = launch().await;
+    let (mut us, mut eu) = (cluster.redis("us-1"), cluster.redis("eu-1"));
+
+    // After an id from the future, both regions count on within its millisecond.
+    us.ok("XADD log 99999999999999-0 from us|STERNA.WAIT 0");
+    cluster.link("cut us eu");
+    let ids = [&mut us, &mut eu].map(|it| it.call("XADD log * from here"));
+    cluster.link("heal");
+    cluster.retry("us-1", "verify").await;
+
+    assert_ne!(ids[0], ids[1]);
+    assert_eq!(us.call(&format!("XDEL log {}|XLEN log", ids[1])), "1|2");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@
 mod eviction;
 mod jobs;
 mod key_request;
+mod rank;
 mod reply;
 mod watched;
 
@@ -25,6 +26,7 @@ pub use crate::state::KeyCount;
 pub use eviction::{EvictionReport, EvictionWork, Victim, WriteBudget};
 pub use jobs::{Awaited, Job, Jobs};
 pub use key_request::{KeyAnswer, KeyError, KeyRequest, KeyWrite};
+pub use rank::RegionRank;
 pub use reply::Reply;
 pub use watched::{WatchPoint, WatchTableId, WatchedKey};
 
@@ -217,7 +219,9 @@ pub struct EvalRound {
     pub sweep: Option<Sweepable>,
     /// Whether no other region has the partition.
     pub is_single_region: bool,
-    /// Whether the pushes of several regions to a list stay whole, in the order of their times. Otherwise their items alternate.
+    /// The leader's place among the regions.
+    pub rank: RegionRank,
+    /// The keyspace's `ordered_lists`, which cluster version 11 needs in place of [`Feature::OrderedLists`](crate::Feature::OrderedLists).
     pub has_ordered_lists: bool,
     /// Only accept what frees disk space.
     pub is_space_low: bool,

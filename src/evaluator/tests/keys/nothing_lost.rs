@@ -1,6 +1,8 @@
 //! Groups of consumers, `HyperLogLog` and fractions: in another region, after a restart, from a backup, after expiry, and when large.
 
-use sterna_core::{Dot, Extra, Record, Sum, Timestamp, codec};
+use sterna_core::{
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Dot, Extra, Record, Sum, Timestamp, codec,
+};
 use sterna_evaluator::Sizes;
 
 use crate::large::NOW;
@@ -105,13 +107,23 @@ fn a_stream_outlives_its_only_group() {
 }
 
 #[test]
-fn regions_choose_different_ids_for_a_group() {
-    let Regions { mut a, mut b, now } = Regions::new(Sizes::DEFAULT);
-    a.run(now, "XGROUP CREATE k g $ MKSTREAM");
-    b.merge(&a);
-    let ids = [a, b].map(|mut it| [(); 2].map(|()| it.run(now, "XADD k * f v")));
-    let ids: std::collections::BTreeSet<_> = ids.into_iter().flatten().collect();
-    assert_eq!(ids.len(), 4, "{ids:?}");
+fn regions_choose_different_ids_for_entries() {
+    for (version, has_group, distinct) in [
+        (CLUSTER_VERSION, false, 4),
+        (CLUSTER_VERSION, true, 4),
+        (CLUSTER_VERSION_MIN, false, 2),
+        (CLUSTER_VERSION_MIN, true, 4),
+    ] {
+        let Regions { mut a, mut b, now } = Regions::with_version(version);
+        if has_group {
+            a.run(now, "XGROUP CREATE k g $ MKSTREAM");
+            b.merge(&a);
+        }
+
+        let ids = [a, b].map(|mut it| [(); 2].map(|()| it.run(now, "XADD k * f v")));
+        let ids: std::collections::BTreeSet<_> = ids.into_iter().flatten().collect();
+        assert_eq!(ids.len(), distinct, "version {version}: {ids:?}");
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! Concurrent pushes in a keyspace with `ordered_lists`.
+//! Concurrent pushes to a list.
 
 use fastrand::Rng;
+use sterna_core::CLUSTER_VERSION_MIN;
 use sterna_evaluator::Sizes;
 
 use crate::large::NOW;
@@ -10,12 +11,6 @@ use crate::region::{Region, Regions};
 const ALL: &str = "LRANGE l 0 -1";
 const SECOND: u64 = 1_000_000;
 
-fn ordered(sizes: Sizes) -> Regions {
-    let mut regions = Regions::new(sizes);
-    (regions.a.has_ordered_lists, regions.b.has_ordered_lists) = (true, true);
-    regions
-}
-
 #[test]
 fn pushes_stay_whole_and_follow_time() {
     for (first, second, expected) in [
@@ -24,7 +19,7 @@ fn pushes_stay_whole_and_follow_time() {
         ("RPUSH l q1 a1", "LPUSH l q2 a2", "a2 q2 q1 a1"),
     ] {
         for is_swapped in [false, true] {
-            let mut regions = ordered(Sizes::DEFAULT);
+            let mut regions = Regions::new(Sizes::DEFAULT);
             let Regions { a, b, now } = &mut regions;
             let (early, late) = if is_swapped { (b, a) } else { (a, b) };
             early.run(*now, first);
@@ -40,8 +35,23 @@ fn pushes_stay_whole_and_follow_time() {
 }
 
 #[test]
-fn the_option_can_be_turned_on_and_off_for_a_list_that_has_items() {
-    let Regions { mut a, now, .. } = ordered(Sizes::DEFAULT);
+fn before_the_upgrade_only_the_option_keeps_pushes_whole() {
+    for (is_on, expected) in [(false, "q2 q1 a2 a1"), (true, "q1 a1 q2 a2")] {
+        let mut regions = Regions::with_version(CLUSTER_VERSION_MIN);
+        let Regions { a, b, now } = &mut regions;
+        (a.has_ordered_lists, b.has_ordered_lists) = (is_on, is_on);
+
+        a.run(*now, "RPUSH l q1 a1");
+        b.run(*now + SECOND, "RPUSH l q2 a2");
+        regions.exchange();
+        assert_eq!(regions.a.run(regions.now + SECOND, ALL), expected);
+    }
+}
+
+/// An upgrade, or a change of the keyspace's regions, switches between the two kinds of positions.
+#[test]
+fn a_list_may_have_items_with_runs_and_without() {
+    let Regions { mut a, now, .. } = Regions::with_version(CLUSTER_VERSION_MIN);
     for (number, is_on) in [false, true, false, true].into_iter().enumerate() {
         a.has_ordered_lists = is_on;
         a.run(now, &format!("RPUSH l r{number}"));
@@ -54,7 +64,7 @@ fn the_option_can_be_turned_on_and_off_for_a_list_that_has_items() {
 
 #[test]
 fn a_clock_that_is_behind_pushes_to_the_end_and_keeps_positions_short() {
-    let mut regions = ordered(Sizes::DEFAULT);
+    let mut regions = Regions::new(Sizes::DEFAULT);
     regions.a.run(regions.now + 60 * SECOND, "RPUSH l ahead");
     regions.a.restart();
 
@@ -77,9 +87,6 @@ fn run(seed: u64) {
     println!("seed {seed}");
     let mut rng = Rng::with_seed(seed);
     let mut regions = Region::three();
-    for region in &mut regions {
-        region.has_ordered_lists = true;
-    }
 
     let has_skews = rng.bool();
     let skews = [(); 3].map(|()| if has_skews { rng.u64(..20_000) } else { 0 });

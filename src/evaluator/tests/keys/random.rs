@@ -5,11 +5,14 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
+use sterna_core::CLUSTER_VERSION_MIN;
 use sterna_core::evaluation::CommandBatch;
 use sterna_core::state::LiveSize;
 use sterna_evaluator::Sizes;
 
-use crate::region::{Region, Regions, SIZED, batch_of, pipeline, transaction, words};
+use crate::region::{
+    PARTITION, REGIONS, Region, Regions, SIZED, batch_of, pipeline, transaction, words,
+};
 
 /// `K` stands for a key, which mostly has the type of the command, `M` for a member, `I` for an id, and `N` for a small number.
 const COMMANDS: [(&str, &[&str]); 6] = [
@@ -219,7 +222,12 @@ fn run(seed: u64) {
         mut b,
         mut now,
     } = Regions::new(sizes);
-    (a.has_ordered_lists, b.has_ordered_lists) = (rng.bool(), rng.bool());
+    if rng.bool() {
+        // Only at this version can several regions push without runs, as a single one always does.
+        [a, b] =
+            REGIONS.map(|name| Region::with_version(PARTITION, name, sizes, CLUSTER_VERSION_MIN));
+        (a.has_ordered_lists, b.has_ordered_lists) = (rng.bool(), rng.bool());
+    }
     let kinds = [rng.usize(..COMMANDS.len()), rng.usize(..COMMANDS.len())];
     for _ in 0..150 {
         let (region, other) = if rng.u8(..3) > 0 {

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use sterna_consensus::Position;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, EvictionWork, Job,
-    KeyAnswer, KeyCount, KeyRequest, RoundOutcome, Statement, Task, TaskOutcome, WatchedKey,
+    KeyAnswer, KeyCount, KeyRequest, RegionRank, RoundOutcome, Statement, Task, TaskOutcome,
+    WatchedKey,
 };
 use sterna_core::node::{Applier, Harm, RecentClaims, SnapshotCursor, StoreOp, snapshot_chunk};
 use sterna_core::state::{
@@ -27,8 +28,8 @@ use sterna_wire::resp::encode_all;
 
 use crate::counting::{Cost, Counting};
 
-const REGIONS: [&str; 2] = ["us-east", "eu-west"];
-const PARTITION: PartitionId = PartitionId {
+pub(crate) const REGIONS: [&str; 2] = ["us-east", "eu-west"];
+pub(crate) const PARTITION: PartitionId = PartitionId {
     keyspace: KeyspaceId(1),
     index: PartitionId::ONLY,
 };
@@ -379,6 +380,11 @@ impl Region {
                 stable: self.machine.state().coverage.applied.clone(),
             }),
             is_single_region: false,
+            rank: RegionRank::of(
+                self.origin.region,
+                &self.machine.state().coverage,
+                [].iter(),
+            ),
             has_ordered_lists: self.has_ordered_lists,
             is_space_low: false,
             cache: EvictionWork {

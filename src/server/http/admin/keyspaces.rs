@@ -5,8 +5,10 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde_json::Value;
 use sterna_control::TopologyChangeError;
-use sterna_core::Duration;
-use sterna_placement::{ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions, MetadataChange};
+use sterna_core::{Duration, Feature};
+use sterna_placement::{
+    ChangeEntry, Keyspace, KeyspaceChange, KeyspaceOptions, MergePolicy, MetadataChange,
+};
 use sterna_wire::json::{KeyspaceList, KeyspaceSettings};
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +37,9 @@ pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
             let mut named = token.keyspaces().chain(token.redis_keyspace(&topology));
             named.any(|it| it == name) && token.allows(name)
         });
+        let orders_lists = keyspace.merge == MergePolicy::Redis
+            && Feature::OrderedLists.is_in(revision.cluster_version);
+
         KeyspaceSettings {
             name: name.to_owned(),
             merge: keyspace.merge.to_string(),
@@ -49,7 +54,7 @@ pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
             eviction: keyspace.capacity.map(|it| it.eviction.to_string()),
             whole_sets: keyspace.whole_sets.unwrap_or_default(),
             causal: keyspace.causal.unwrap_or_default(),
-            ordered_lists: keyspace.ordered_lists.unwrap_or_default(),
+            ordered_lists: orders_lists || keyspace.ordered_lists.unwrap_or_default(),
             refuse_after_s: keyspace.refuse_after.map(|it| it.as_secs()),
             ttl_s: keyspace.ttl.map(|it| it.as_secs()),
             conflicts_kept_s: keyspace.conflicts_kept.map(|it| it.as_secs()),

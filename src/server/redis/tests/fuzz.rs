@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
 use sterna_core::evaluation::{
-    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Statement, Task, TaskOutcome,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, RegionRank, Statement, Task,
+    TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{CLUSTER_VERSION, KeyspaceId, Memory, PartitionId, RegionId, Time, glob};
@@ -198,6 +199,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,
         is_single_region: false,
+        rank: RegionRank::ALONE,
         has_ordered_lists: true,
         is_space_low: false,
         cache: sterna_core::evaluation::EvictionWork::default(),

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
 use sterna_core::evaluation::{
-    Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork, RoundOutcome,
-    Task,
+    Access, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork, RegionRank,
+    RoundOutcome, Task,
 };
 use sterna_core::state::{KeyTime, Sweepable, tables};
 use sterna_core::tables::ItemKey;
@@ -391,6 +391,7 @@ impl Partition {
                 stable: self.machine.state().coverage.applied.clone(),
             }),
             is_single_region: true,
+            rank: RegionRank::ALONE,
             has_ordered_lists: false,
             is_space_low: self.is_space_low,
             key_bytes_max: 0,

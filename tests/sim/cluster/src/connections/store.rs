@@ -3,7 +3,7 @@
 use sterna_consensus::Payload;
 use sterna_core::evaluation::{
     Access, CommandBatch, EFFECTS_BYTES_MAX, EvalRound, Evaluate as _, Evaluated, EvictionWork,
-    Reply, Task, TaskOutcome,
+    RegionRank, Reply, Task, TaskOutcome,
 };
 use sterna_core::node::StoreOp;
 use sterna_core::state::KeyTime;
@@ -170,6 +170,7 @@ impl Simulation {
             earliest_expiry: sterna_core::Wall(0),
             sweep: None,
             is_single_region: false,
+            rank: RegionRank::ALONE,
             has_ordered_lists: false,
             is_space_low: false,
             key_bytes_max: usize::MAX,

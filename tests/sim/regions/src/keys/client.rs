@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::{
-    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, Statement, Task,
-    TaskOutcome,
+    Access, CommandBatch, EvalRound, Evaluate as _, Evaluated, Evaluation, RegionRank, Statement,
+    Task, TaskOutcome,
 };
 use sterna_core::state::KeyTime;
 use sterna_core::{CLUSTER_VERSION, Memory, PartitionId, RegionId};
@@ -36,6 +36,7 @@ pub(crate) fn round(region: RegionId, time: KeyTime) -> EvalRound {
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,
         is_single_region: false,
+        rank: RegionRank::ALONE,
         has_ordered_lists: false,
         is_space_low: false,
         cache: sterna_core::evaluation::EvictionWork::default(),

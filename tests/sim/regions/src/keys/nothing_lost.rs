@@ -56,7 +56,6 @@ pub(super) fn run(seed: u64, output: Output) -> SimResult {
     let network = Network::new(rng, PARTITION, count, settings, output)?;
     let mut regions = Regions::new(network, CLUSTER_VERSION)?;
     regions.single = None;
-    regions.has_ordered_lists = true;
     regions.network.is_lossy = false;
     (0..3).try_for_each(|_| regions.exchange(false))?;
     for id in regions.network.ids() {

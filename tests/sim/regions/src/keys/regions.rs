@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, Victim};
+use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, RegionRank, Victim};
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
 use sterna_core::{
@@ -98,8 +98,6 @@ pub(super) struct Regions {
     eviction: Eviction,
     /// See [`EvictionWork::whole_sets`].
     pub(super) whole_sets: bool,
-    /// See [`EvalRound::has_ordered_lists`].
-    pub(super) has_ordered_lists: bool,
     /// Whether regions that are away are given up, with their writes.
     pub(super) may_forget: bool,
     backups: [Backup; 2],
@@ -118,7 +116,6 @@ impl Regions {
             has_guarantees: true,
             eviction: Eviction::Never,
             whole_sets: false,
-            has_ordered_lists: false,
             may_forget: false,
             backups: [FeedExpiry::Key, FeedExpiry::Element].map(Backup::new),
             answered: Vec::new(),
@@ -261,7 +258,8 @@ impl Regions {
             cluster_version: state.cluster_version,
             sweep: region.replicator.sweepable(time.now, &region.local()),
             is_single_region,
-            has_ordered_lists: self.has_ordered_lists,
+            rank: RegionRank::of(id, &state.coverage, region.replicator.regions()),
+            has_ordered_lists: false,
             cache: EvictionWork {
                 eviction: self.eviction,
                 whole_sets: self.whole_sets,

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use sterna_consensus::{PendingRead, Raft, ReadState};
 
 use crate::evaluation::{
-    Awaited, EvalRound, Evaluated, Evaluation, EvictionWork, Job, RoundOutcome, WriteBudget,
+    Awaited, EvalRound, Evaluated, Evaluation, EvictionWork, Job, RegionRank, RoundOutcome,
+    WriteBudget,
 };
 use crate::node::cluster::GroupTuning;
 use crate::node::protocol::{DiskSpace, Output};
@@ -139,8 +140,9 @@ impl Leading<'_> {
         let batches = step.services.requests.get_all(tasks.iter().flatten());
         let task_bytes = batches.clone().map(Pending::size).sum();
         let batches = batches.filter_map(|it| it.request.operation.task());
+        let region = layout.group(self.partition);
         let round = EvalRound {
-            region: layout.group(self.partition),
+            region,
             tasks: batches.collect(),
             cluster_version: applied.cluster_version,
             time,
@@ -153,6 +155,7 @@ impl Leading<'_> {
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || evaluations.jobs.contains(Job::Sweep) && !is_closed),
             is_single_region: replicator.regions().next().is_none(),
+            rank: RegionRank::of(region, &applied.coverage, replicator.regions()),
             has_ordered_lists: layout.has_ordered_lists(self.partition),
             is_space_low: step.context.disk_space >= DiskSpace::Low,
             key_bytes_max: layout.limits.key_bytes_max,
