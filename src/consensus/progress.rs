@@ -91,8 +91,9 @@ impl Progress {
         log_start: LogIndex,
         round: u64,
     ) {
-        // The follower has deleted its log since it acknowledged this entry, so it must get everything again.
-        if prev <= self.durable && round > self.durable_since {
+        // The follower seems to lack entries that it had acknowledged before this round. So it has deleted its log, and must get
+        // everything again. If it only steps back over a conflicting term, this does no harm.
+        if retry_prev < self.durable && round > self.durable_since {
             self.durable = 0;
         }
 

@@ -48,7 +48,7 @@ impl GrowArgs {
             client.delete_json::<CurrentTopology>(&path).await?;
             writeln!(
                 out,
-                "aborted: keyspace {name} stays as it was, and the copy is deleted"
+                "aborted: keyspace {name} stays as it was. The copy is deleted, after an hour if a switch was tried"
             )?;
             return Ok(Exit::Success);
         }

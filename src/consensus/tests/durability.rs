@@ -252,17 +252,26 @@ fn a_replica_that_fetches_a_snapshot_votes_as_if_it_had_its_log() {
     assert_eq!(cluster.leader(), None);
 }
 
-/// No new entry is needed for that: the rejection of a heartbeat is enough.
+/// The log needs several messages, so the follower has only a part of the acknowledged entries in between.
 #[test]
 fn a_leader_refills_a_follower_that_has_deleted_acknowledged_entries() {
-    let mut cluster = Cluster::new(&[A, B, C], &[]);
-    let position = cluster.propose(A);
-    cluster.settle();
+    for is_busy in [false, true] {
+        let mut cluster = Cluster::new(&[A, B, C], &[]);
+        for _ in 0..200 {
+            cluster.propose(A);
+        }
+        cluster.settle();
+        cluster.tick(2);
 
-    let forgotten = cluster.replica(B).forget_log();
-    cluster.replica(B).on_synced(forgotten.id);
-    cluster.tick(10);
+        let forgotten = cluster.replica(B).forget_log();
+        cluster.replica(B).on_synced(forgotten.id);
+        if is_busy {
+            cluster.propose(A);
+        }
+        cluster.tick(10);
 
-    assert_eq!(cluster.leader(), Some(A));
-    assert_eq!(cluster.replica(B).last(), position);
+        let last = cluster.replica(A).last();
+        assert_eq!(cluster.leader(), Some(A));
+        assert_eq!(cluster.replica(B).last(), last);
+    }
 }

@@ -17,20 +17,31 @@ pub struct SegmentId {
     pub bytes: u64,
 }
 
-/// A change of an archive. It need not survive a power failure.
+impl SegmentId {
+    /// Whether it has an entry of this partition up to this one.
+    pub fn begins_by(self, partition: PartitionId, index: LogIndex) -> bool {
+        self.partition == partition && self.after < index
+    }
+}
+
+/// A change of an archive. Only a purge must survive a crash.
 #[derive(Clone, Debug)]
 pub enum ArchiveOp {
     /// Store this segment.
     Add(SegmentId, LogSegment),
     /// Delete this segment.
     Delete(SegmentId),
+    /// Delete all segments of this partition that [begin by](SegmentId::begins_by) this entry. From the next sync of the store on, no
+    /// restart brings one back.
+    Purge(PartitionId, LogIndex),
 }
 
 impl ArchiveOp {
-    /// The segment that it changes.
-    pub fn id(&self) -> SegmentId {
+    /// The partition whose archive it changes.
+    pub fn partition(&self) -> PartitionId {
         match self {
-            Self::Add(id, _) | Self::Delete(id) => *id,
+            Self::Add(id, _) | Self::Delete(id) => id.partition,
+            Self::Purge(partition, _) => *partition,
         }
     }
 }

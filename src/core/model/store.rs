@@ -417,9 +417,12 @@ impl Memory {
     /// Changes the archive of a Raft log.
     pub fn change_archive(&mut self, op: ArchiveOp) {
         match op {
-            ArchiveOp::Add(id, segment) => self.archive.insert(id, Arc::new(segment)),
-            ArchiveOp::Delete(id) => self.archive.remove(&id),
-        };
+            ArchiveOp::Add(id, segment) => _ = self.archive.insert(id, Arc::new(segment)),
+            ArchiveOp::Delete(id) => _ = self.archive.remove(&id),
+            ArchiveOp::Purge(partition, index) => {
+                self.archive.retain(|id, _| !id.begins_by(partition, index));
+            }
+        }
     }
 
     /// Reads an archived segment.

@@ -57,14 +57,17 @@ impl InsertId {
         let now = round.time.now;
 
         // A run makes each position longer, and only concurrent pushes gain from it.
-        let needs_runs =
-            Feature::OrderedLists.is_in(round.cluster_version) && !round.is_single_region;
+        let needs_runs = if Feature::OrderedLists.is_in(round.cluster_version) {
+            !round.is_single_region
+        } else {
+            round.has_ordered_lists
+        };
 
         Self {
             region: round.region,
             // Many rounds have the same millisecond, and the next leader numbers its rounds anew.
             round: (now.0 / 1000) << 20 | number & 0xf_ffff,
-            time: (needs_runs || round.has_ordered_lists).then_some(now),
+            time: needs_runs.then_some(now),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use sterna_consensus::{LogSegment, Position};
+use sterna_consensus::{LogIndex, LogSegment, Position};
 use sterna_core::{ArchiveOp, KeyspaceId, PartitionId, SegmentId, codec};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -66,8 +66,23 @@ impl ArchiveFiles {
                 }
                 // There may be thousands, and a checkpoint must not wait for them. Only the last one, at a stop, does.
                 ArchiveOp::Delete(id) => disposal.add(Deletion(self.path(id))),
+                ArchiveOp::Purge(partition, index) => {
+                    // The last stage of the purge waits for any file that stays.
+                    if let Err(error) = self.purge(partition, index) {
+                        tracing::warn!(%error, "cannot delete old log entries for a purge");
+                    }
+                }
             }
         }
+    }
+
+    fn purge(&self, partition: PartitionId, index: LogIndex) -> Result<(), Error> {
+        let segments = self.list()?.into_iter();
+        for id in segments.filter(|it| it.begins_by(partition, index)) {
+            file::remove(&self.directory, &name(id))?;
+        }
+
+        self.sync().map_err(file_error("sync", &self.directory))
     }
 
     fn write(&self, id: SegmentId, segment: &LogSegment) -> io::Result<()> {
@@ -195,5 +210,12 @@ mod tests {
 
         files.change(vec![ArchiveOp::Delete(id)], &Disposal::default());
         assert_eq!(files.list().unwrap(), [other]);
+
+        // A purge takes only a segment of its partition that has one of its entries.
+        for (number, index, rest) in [(3, 10, 1), (4, 9, 1), (4, 10, 0)] {
+            let purge = ArchiveOp::Purge(partition(number), index);
+            files.change(vec![purge], &Disposal::default());
+            assert_eq!(files.list().unwrap().len(), rest);
+        }
     }
 }

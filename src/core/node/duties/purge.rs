@@ -41,7 +41,7 @@ impl Node {
             }
 
             let is_purged = match indexes.get(partition) {
-                Some(index) => replica.purge_log(*index),
+                Some(index) => replica.purge_log(*index, step),
                 None => replica.is_blank(),
             };
             unpurged.behind += usize::from(!is_purged);

@@ -362,6 +362,7 @@ impl Replica {
                 }
             }
             Some(AfterSync::BeginLog(start)) => self.begin_log(start, step),
+            Some(AfterSync::ArchivePurged(index)) => self.archive.on_purged(index),
             None => {}
         }
     }
@@ -764,15 +765,12 @@ impl Replica {
         }
     }
 
-    /// Has the log compacted up to an entry, once that is applied. Returns whether both are done.
-    ///
-    /// The entries must also have left the archive. From there, a leader would send them to the next new member.
-    pub(super) fn purge_log(&mut self, index: LogIndex) -> bool {
+    /// Has the log and its archive deleted up to an entry, once that is applied. Returns whether all that is done.
+    pub(super) fn purge_log(&mut self, index: LogIndex, step: &mut StepContext<'_>) -> bool {
         self.log_compaction.purge_until(index);
 
         let applied = self.applied.state.last_applied.index;
-        let kept_after = self.archive.start().unwrap_or(LogIndex::MAX);
-        applied.min(self.disk.synced_start()).min(kept_after) >= index
+        applied.min(self.disk.synced_start()) >= index && self.purge_archive(index, step)
     }
 
     /// Periodic work.

@@ -39,7 +39,7 @@ impl StoreOp {
             Self::Apply(partition, ..) | Self::Clear(partition) | Self::Install(partition, _) => {
                 *partition
             }
-            Self::Archive(op) => op.id().partition,
+            Self::Archive(op) => op.partition(),
             Self::Sync(id) => id.partition,
         }
     }

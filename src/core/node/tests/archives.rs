@@ -69,11 +69,26 @@ fn a_replica_is_not_purged_while_it_has_earlier_entries_in_its_archive() {
     let (mut cluster, _absent) = with_absent_node();
     let raft = cluster.machine(A).node.replicas[&PARTITION].raft().unwrap();
     let index = raft.log_start().index;
-    assert_eq!(cluster.purge_logs(A, &[(PARTITION, index)]).behind, 1);
+    let is_purged = |cluster: &mut Cluster| {
+        cluster.purge_logs(A, &[(PARTITION, index)]);
+        cluster.advance(SECOND);
+        cluster.purge_logs(A, &[(PARTITION, index)]).behind == 0
+    };
+    assert!(!is_purged(&mut cluster));
 
+    // The deletions have not reached the disk, as the next start would find.
+    let store = &cluster.machine(A).store;
+    let segments = store.segments().into_iter();
+    let segments =
+        Vec::from_iter(segments.map(|id| ArchiveOp::Add(id, store.segment(id).unwrap())));
     cluster.machine(A).node.abandon_archives_for(&[C].into());
     cluster.advance(SECOND);
-    assert_eq!(cluster.purge_logs(A, &[(PARTITION, index)]).behind, 0);
+    for segment in segments {
+        cluster.machine(A).store.change_archive(segment);
+    }
+
+    assert!(is_purged(&mut cluster));
+    assert_eq!(stored_bytes(&cluster, A), 0);
 }
 
 #[test]

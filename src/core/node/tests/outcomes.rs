@@ -146,8 +146,9 @@ fn a_purge_of_the_log_takes_the_reply_with_it() {
     cluster.advance(500 * MILLISECOND);
 
     for id in [B, C] {
-        let replica = cluster.machine(id).node.replicas.get_mut(&TASKS).unwrap();
-        replica.purge_log(replica.raft().unwrap().last().index);
+        let raft = cluster.machine(id).node.replicas[&TASKS].raft().unwrap();
+        let last = raft.last().index;
+        cluster.purge_logs(id, &[(TASKS, last)]);
     }
     cluster.advance(500 * MILLISECOND);
     cluster.stop(A);

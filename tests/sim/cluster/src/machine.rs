@@ -69,9 +69,9 @@ impl Disk {
         self.unsynced_logs.push_back((partition, write));
     }
 
-    /// Archives are not synced, so a crash may undo any change.
+    /// Archives are not synced, so a crash may undo any change but a purge.
     pub(crate) fn change_archive(&mut self, op: ArchiveOp, survives_crash: bool) {
-        if survives_crash {
+        if survives_crash || matches!(op, ArchiveOp::Purge(..)) {
             self.synced.change_archive(op.clone());
         }
         self.written.change_archive(op);

@@ -17,6 +17,8 @@ pub(crate) struct Archive {
     bytes: u64,
     /// The segment that the store is reading.
     reading: Option<SegmentId>,
+    /// The entry up to which the store has last confirmed a purge.
+    purged: Option<LogIndex>,
 }
 
 impl Archive {
@@ -27,6 +29,14 @@ impl Archive {
     /// The entry before its first.
     pub(crate) fn start(&self) -> Option<LogIndex> {
         self.segments.front().map(|oldest| oldest.after)
+    }
+
+    pub(crate) fn is_purged(&self, index: LogIndex) -> bool {
+        self.purged == Some(index)
+    }
+
+    pub(crate) fn on_purged(&mut self, index: LogIndex) {
+        self.purged = Some(index);
     }
 
     /// Adds a segment that was found on disk, the newest first. Returns whether it continues the log backwards. It may not, after a

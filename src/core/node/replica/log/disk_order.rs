@@ -26,6 +26,8 @@ pub(crate) enum AfterSync {
     Cleared,
     /// Begin the log after a snapshot.
     BeginLog(LogStart),
+    /// The archive has no entry up to this one, also after a restart.
+    ArchivePurged(LogIndex),
 }
 
 /// The store is being cleared.
@@ -125,6 +127,10 @@ impl DiskOrder {
 
     pub(crate) fn is_clearing(&self) -> bool {
         self.clearing.is_some()
+    }
+
+    pub(crate) fn awaits(&self, next: &AfterSync) -> bool {
+        self.syncs.values().any(|it| it == next)
     }
 
     /// Whether log entries are about to be deleted.

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use sterna_consensus::{LogIndex, LogSegment, Raft, ReplicaId};
 
 use crate::node::cluster::{Layout, node_of};
-use crate::node::protocol::LogPosition;
+use crate::node::protocol::{LogPosition, Output};
 use crate::node::replica::Replica;
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
-use crate::node::store::Query;
-use crate::{Duration, NodeId, SegmentId, Time};
+use crate::node::store::{Query, StoreOp};
+use crate::{ArchiveOp, Duration, NodeId, SegmentId, Time};
+
+use super::disk_order::AfterSync;
 
 /// How often the size of a partition that changes is estimated.
 const ESTIMATE_EVERY: Duration = Duration::from_secs(10);
@@ -76,6 +78,26 @@ impl Replica {
     /// Has the next tick delete the segments that only these nodes need. If they return, they get a snapshot.
     pub(crate) fn abandon_archive_for(&mut self, nodes: &BTreeSet<NodeId>) {
         self.log_compaction.abandoned.clone_from(nodes);
+    }
+
+    /// Returns whether the archive has lost the entries up to this one for good. It releases them only when no member needs them.
+    ///
+    /// A leader would send them to the next new member, also from segments that a crash has brought back.
+    pub(crate) fn purge_archive(&mut self, index: LogIndex, step: &mut StepContext<'_>) -> bool {
+        if self.archive.start().is_some_and(|start| start < index) {
+            return false;
+        }
+        if self.archive.is_purged(index) {
+            return true;
+        }
+
+        let next = AfterSync::ArchivePurged(index);
+        if !self.disk.awaits(&next) {
+            let purge = StoreOp::Archive(ArchiveOp::Purge(self.partition, index));
+            step.services.outputs.push(Output::Store(purge));
+            self.disk.sync_store(next, step.services);
+        }
+        false
     }
 
     pub(crate) fn shrink_archive(&mut self, bytes_max: u64, step: &mut StepContext<'_>) {

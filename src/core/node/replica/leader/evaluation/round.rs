@@ -18,7 +18,7 @@ use crate::node::status::EntryTimes;
 use crate::node::store::{LoggedReply, encode_with_replies};
 use crate::request::{Outcome, Unavailable};
 use crate::state::{Command, KeyTime};
-use crate::{Duration, PartitionId, Wall};
+use crate::{Duration, Feature, PartitionId, Wall};
 
 use super::blocked_clients::since;
 
@@ -141,6 +141,11 @@ impl Leading<'_> {
         let task_bytes = batches.clone().map(Pending::size).sum();
         let batches = batches.filter_map(|it| it.request.operation.task());
         let region = layout.group(self.partition);
+
+        // The leaders of 0.6.0 count only the regions that they have heard of, and all must count alike.
+        let counts_peers = Feature::UniqueEntryIds.is_in(applied.cluster_version);
+        let peers = replicator.regions().filter(|_| counts_peers);
+
         let round = EvalRound {
             region,
             tasks: batches.collect(),
@@ -155,7 +160,7 @@ impl Leading<'_> {
                 .sweepable(sweep_until, local)
                 .filter(|_| is_sweep_due || evaluations.jobs.contains(Job::Sweep) && !is_closed),
             is_single_region: replicator.regions().next().is_none(),
-            rank: RegionRank::of(region, &applied.coverage, replicator.regions()),
+            rank: RegionRank::of(region, &applied.coverage, peers),
             has_ordered_lists: layout.has_ordered_lists(self.partition),
             is_space_low: step.context.disk_space >= DiskSpace::Low,
             key_bytes_max: layout.limits.key_bytes_max,
