@@ -12,6 +12,8 @@ use crate::question::Brief;
 
 /// How long a node may take to answer. Long round trips extend it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Each new access token is a revision, too, so a survey cannot wait for a time without any.
+const REPEATS_MAX: usize = 2;
 
 /// The testimonies of the nodes that have answered.
 #[derive(Debug)]
@@ -24,8 +26,20 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Asks all nodes.
+    /// Asks all nodes, and again if the topology has changed meanwhile. A node may have become a voter while a silent one was awaited.
     pub async fn take(cluster: &dyn Cluster) -> Self {
+        let mut survey = Self::ask_all(cluster).await;
+
+        for _ in 0..REPEATS_MAX {
+            if survey.current.revision.epoch == cluster.revision().epoch {
+                break;
+            }
+            survey = Self::ask_all(cluster).await;
+        }
+        survey
+    }
+
+    async fn ask_all(cluster: &dyn Cluster) -> Self {
         let (current, at_ms) = (cluster.current(), cluster.now_ms());
         let nodes = Vec::from_iter(current.topology.nodes().map(|it| it.id));
 

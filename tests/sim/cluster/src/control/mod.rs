@@ -217,6 +217,7 @@ impl World {
         if self.steps.is_multiple_of(4 * STEPS_PER_ROUND) {
             self.continue_erasures();
             self.ask_for_purges();
+            self.stop_diverged_region()?;
         }
         self.check_majorities()
     }

@@ -36,6 +36,8 @@ pub(super) struct Operator {
     forces: bool,
     /// Until the forced change has succeeded, the nodes that die just after it, and so leave a region that is stuck.
     late_victims: Option<Vec<NodeId>>,
+    /// Whether the region has made a change of its own during the forced one, so that the operator has stopped it.
+    has_stopped_region: bool,
 }
 
 impl Stage {
@@ -63,6 +65,7 @@ impl Operator {
             doomed_number,
             forces: !is_careful,
             late_victims: None,
+            has_stopped_region: false,
         }
     }
 
@@ -185,21 +188,39 @@ impl World {
             .try_for_each(|it| self.kill_for_good(it))
     }
 
-    /// Below cluster version 12, a node forgets a forced removal when it restarts. The manual then says to repeat the command.
+    /// A home that runs may make a change of its own at the moment of its forced removal. Its nodes then refuse all connections to the
+    /// others, and `sterna status` says to stop them.
+    pub(super) fn stop_diverged_region(&mut self) -> SimResult {
+        let mut nodes = self.awake();
+        nodes.retain(|it| Some(self.simulation.region_of(*it)) == self.operator.doomed);
+
+        let mut revisions = nodes.iter().filter_map(|it| self.stored.get(it));
+        if !revisions.any(|it| it.revision.has_diverged_from(&self.newest.revision)) {
+            return Ok(());
+        }
+
+        self.note("diverged regions", "");
+        self.operator.has_stopped_region = true;
+        nodes.into_iter().try_for_each(|it| self.kill_for_good(it))
+    }
+
+    /// The manual says to repeat the command for a region that has diverged. And below cluster version 12, a node forgets a forced
+    /// removal when it restarts.
     pub(super) fn repeat_forced_removal(&mut self) {
         let Current {
             revision, topology, ..
         } = &self.newest;
-        let may_be_forgotten = self.operator.forces
+        let may_be_forgotten = !Feature::StoredRemovals.is_in(revision.cluster_version);
+        let is_due = self.operator.forces
             && self.operator.doomed.is_some()
             && !topology.leaving.is_empty()
-            && !Feature::StoredRemovals.is_in(revision.cluster_version);
+            && (may_be_forgotten || self.operator.has_stopped_region);
 
         let finish = MetadataChange::Finish {
             epoch: revision.epoch,
         };
 
-        if may_be_forgotten && let Some(at) = self.any_awake() {
+        if is_due && let Some(at) = self.any_awake() {
             self.force(at, finish);
         }
     }

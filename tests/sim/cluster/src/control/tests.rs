@@ -33,13 +33,13 @@ const EVENTS: &[&str] = &[
     "switches",
 ];
 
-/// Few seeds leave a region stuck after a forced change. This one does.
-const SEED_WITH_STUCK_REGION: u64 = 102;
+/// Here a node asks whether it may stop, and becomes a voter while it waits for an answer.
+const SEED_WITH_CHANGE_DURING_SURVEY: u64 = 27_011_616;
 
 #[test]
 fn all_jobs_end_and_none_makes_things_worse() {
     let mut counts = Counts::new();
-    for seed in (0..30).chain([SEED_WITH_STUCK_REGION]) {
+    for seed in (0..30).chain([SEED_WITH_CHANGE_DURING_SURVEY]) {
         assert_eq!(run_seed(seed, false, &mut counts), Ok(()), "seed {seed}");
     }
 
