@@ -157,10 +157,18 @@ fn check_refused(access: &Access, statement: Statement, error: &str) {
     } else {
         "append k:before 1|append k:after 1"
     });
-    let (_, expected) = evaluate(round(access, statements.clone()));
+    let without = round(access, statements.clone());
     let shown = format!("{statement:?}");
     statements.insert(1, statement);
-    let (replies, effects) = evaluate(round(access, statements));
+    let with = round(access, statements);
+
+    // The effects of the setup depend on the cluster version.
+    let (_, expected) = evaluate(EvalRound {
+        cluster_version: with.cluster_version,
+        ..without
+    });
+    let (replies, effects) = evaluate(with);
+
     let is_refused = replies.starts_with(&format!(":1|-{error}")) && replies.ends_with("|:1|");
     assert!(is_refused, "{shown}: {replies}");
     assert_eq!(effects, expected, "{shown}");

@@ -228,8 +228,9 @@ impl World {
             revision, topology, ..
         } = known;
 
+        // The entry of a forced change may have the epoch of one that the lost home has made.
         let entries = revision.history.iter();
-        for entry in entries.filter(|it| it.epoch > before.revision.epoch) {
+        for entry in entries.filter(|it| !before.revision.history.contains(it)) {
             for line in &entry.changes {
                 self.note(event_of(line, &entry.by), line);
 

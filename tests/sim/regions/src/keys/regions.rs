@@ -8,9 +8,9 @@ use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, RegionRank
 use sterna_core::replicate::Settings;
 use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
 use sterna_core::{
-    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Capacity, Command, Element, Eviction, FeedExpiry, Memory,
-    Record, RecordKey, RegionId, Reply, State, Timestamp, VersionVector, Wall, Write, WriteOp,
-    Written,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Capacity, Command, Element, Eviction, Feature,
+    FeedExpiry, Memory, Record, RecordKey, RegionId, Reply, State, Timestamp, VersionVector, Wall,
+    Write, WriteOp, Written,
 };
 use sterna_evaluator::{Evaluator, Sizes};
 
@@ -65,6 +65,8 @@ struct Proposed {
     /// When it was evaluated, by the time of the simulation.
     began: u64,
     time: KeyTime,
+    /// Has the single server choose the same ids for the entries of streams.
+    rank: RegionRank,
     /// The changes that the region had.
     applied: VersionVector,
     /// Also those of which it had some records.
@@ -251,6 +253,9 @@ impl Regions {
         let has_victims = !victims.is_empty();
         let region = self.network.region(id)?;
         let state = region.machine.state();
+        let rank = RegionRank::of(id, &state.coverage, region.replicator.regions());
+        let has_own_ids = Feature::UniqueEntryIds.is_in(state.cluster_version) && !is_single_region;
+
         let round = EvalRound {
             tasks: vec![client::observed(&commands, kind)],
             changed: leader.changed.replace(Vec::new()),
@@ -258,7 +263,7 @@ impl Regions {
             cluster_version: state.cluster_version,
             sweep: region.replicator.sweepable(time.now, &region.local()),
             is_single_region,
-            rank: RegionRank::of(id, &state.coverage, region.replicator.regions()),
+            rank,
             has_ordered_lists: false,
             cache: EvictionWork {
                 eviction: self.eviction,
@@ -281,6 +286,7 @@ impl Regions {
             number,
             began,
             time,
+            rank: if has_own_ids { rank } else { RegionRank::ALONE },
             applied: state.coverage.applied.clone(),
             arrived: arrived(state),
             chosen: if has_victims {
@@ -490,6 +496,7 @@ impl Regions {
         let same = EvalRound {
             tasks: vec![client::observed(&round.commands, round.kind)],
             changed: Some(Vec::new()),
+            rank: round.rank,
             ..client::round(id, round.time)
         };
         let evaluation = client::evaluate(single, round.number, same, &Memory::default())?;
