@@ -38,7 +38,7 @@ pub(crate) enum PurgeQuestion {
     Files(u64),
     /// Gets the progress of the purge with this id, if the node runs it.
     Progress(u64),
-    /// Has the log entries deleted that are archived only for these nodes, without which a purge goes on. Since cluster version 12.
+    /// The purge goes on without these nodes, so the log entries that are archived only for them must go. Since cluster version 12.
     AbandonArchives(BTreeSet<NodeId>),
     /// Gets [`ForeignFiles`](sterna_wire::purge::ForeignFiles). Release 0.6.0 answers that it does not know the question.
     ForeignFiles,

@@ -12,7 +12,7 @@ use crate::question::Brief;
 
 /// How long a node may take to answer. Long round trips extend it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Each new access token is a revision, too, so a survey cannot wait for a time without any.
+/// How often a survey is repeated. Each new access token makes a revision, too, so without a limit it might never end.
 const REPEATS_MAX: usize = 2;
 
 /// The testimonies of the nodes that have answered.

@@ -18,7 +18,7 @@ pub struct SegmentId {
 }
 
 impl SegmentId {
-    /// Whether it has an entry of this partition up to this one.
+    /// Whether it belongs to `partition`, and its first entry is at or before `index`.
     pub fn begins_by(self, partition: PartitionId, index: LogIndex) -> bool {
         self.partition == partition && self.after < index
     }

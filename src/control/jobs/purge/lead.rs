@@ -378,7 +378,7 @@ impl<'a> Lead<'a> {
         answers
     }
 
-    /// An unfinished node may only be waiting until the `missing` ones no longer need its archived log entries.
+    /// Tells the unfinished nodes to stop keeping log entries for the `missing` ones, because that may be all that holds them up.
     async fn abandon_archives(&self, answers: &Answers, missing: &BTreeSet<NodeId>) {
         if missing.is_empty() {
             return;

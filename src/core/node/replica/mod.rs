@@ -765,7 +765,7 @@ impl Replica {
         }
     }
 
-    /// Has the log and its archive deleted up to an entry, once that is applied. Returns whether all that is done.
+    /// Deletes the entries up to `index` from the log and its archive, once they are applied. Returns whether they are gone.
     pub(super) fn purge_log(&mut self, index: LogIndex, step: &mut StepContext<'_>) -> bool {
         self.log_compaction.purge_until(index);
 
