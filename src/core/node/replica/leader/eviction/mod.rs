@@ -347,8 +347,15 @@ impl Evictions {
                 break;
             }
             freed += candidate.bytes;
-            let Candidate { key, birth, .. } = candidate;
+            let Candidate {
+                key, birth, bytes, ..
+            } = candidate;
             victims.push(Victim { key, birth });
+
+            // Such a key was not read to its end, and may free all that is needed. The next pass knows.
+            if bytes > input.capacity.bytes_max {
+                break;
+            }
         }
         self.relaxed_limit = input.live.bytes.saturating_sub(freed.div_ceil(2));
         victims
