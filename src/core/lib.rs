@@ -25,6 +25,7 @@ pub use model::digest::{DIGEST_FANOUT, DIGEST_LEAVES, DIGEST_LEVELS, DigestNode,
 pub use model::element::{Collection, Element, RecordKey};
 pub use model::ids::{KeyspaceId, KeyspaceKind, NodeId, PartitionId, RegionId, Token};
 pub use model::limits::{COMMAND_MICROS_MAX, Limits};
+pub use model::provenance::Provenance;
 pub use model::record::{
     Conflict, Expired, Record, Reset, Siblings, Sum, Version, WriteKind, counter_value, merge,
 };

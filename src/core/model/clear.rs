@@ -56,14 +56,20 @@ pub enum TrimRange {
     /// No element. It names a change that has written the clear. The clear must stay until all regions have each such change, but a merge
     /// keeps only one [`Clear::dot`].
     Writer,
+    /// The [updates](crate::Provenance) of the observed versions, because their whole Redis key was deleted.
+    Updates,
 }
 
 impl Clear {
     /// Whether it removes a version of an element.
     pub fn covers(&self, element: &Element, version: &Version) -> bool {
         let dot = version.dot;
-        let trims =
-            |trim: &Trim| trim.range.contains(element, version) && trim.observed.covers(dot);
+        let trims = |trim: &Trim| {
+            if trim.range == TrimRange::Updates {
+                return (version.created_by()).is_some_and(|it| trim.observed.covers(it));
+            }
+            trim.range.contains(element, version) && trim.observed.covers(dot)
+        };
         self.all.covers(dot) || self.trims.iter().any(trims)
     }
 
@@ -190,7 +196,8 @@ impl TrimRange {
             | Self::EntriesUpTo(_)
             | Self::Sums
             | Self::FieldDeadlines
-            | Self::Writer => 32,
+            | Self::Writer
+            | Self::Updates => 32,
             Self::Selected(selection) => 32 + selection.size(),
         }
     }
@@ -209,7 +216,8 @@ impl TrimRange {
                 | Self::EntriesUpTo(_)
                 | Self::Sums
                 | Self::FieldDeadlines
-                | Self::Writer,
+                | Self::Writer
+                | Self::Updates,
                 _,
             ) => false,
             (Self::Selected(selection), _) => {
@@ -226,7 +234,8 @@ impl TrimRange {
             (Self::Selected(own), Self::Selected(other)) => own.is_within(other),
             (Self::Sums, Self::Sums)
             | (Self::FieldDeadlines, Self::FieldDeadlines)
-            | (Self::Writer, Self::Writer) => true,
+            | (Self::Writer, Self::Writer)
+            | (Self::Updates, Self::Updates) => true,
             _ => false,
         }
     }
@@ -257,6 +266,7 @@ mod tests {
             birth: Timestamp::ZERO,
             kind: crate::WriteKind::Plain,
             supersedes: false,
+            provenance: None,
             condition: None,
         }
     }

@@ -54,6 +54,14 @@ pub enum Feature {
     OrderedLists,
     /// Regions choose different ids for the entries of every stream, and not only of those with a consumer group.
     UniqueEntryIds,
+    /// An update has a [`Provenance`](crate::Provenance), so it does not undo a concurrent deletion.
+    Updates,
+    /// Outside caches, too, an increment keeps the birth of its counter, and each birth has its own sum.
+    CounterBirths,
+    /// A write leaves the expired elements of its key to the sweep, because another region may have renewed the key in time.
+    LateRenewals,
+    /// Of concurrent values of a field with deadlines, the latest wins, and not the one that lives longest.
+    LatestFieldValues,
 }
 
 impl Feature {
@@ -81,6 +89,10 @@ impl Feature {
             | Self::BriefReports
             | Self::OrderedLists
             | Self::UniqueEntryIds
+            | Self::Updates
+            | Self::CounterBirths
+            | Self::LateRenewals
+            | Self::LatestFieldValues
             | Self::QuestionLane => 12,
         }
     }

@@ -106,6 +106,12 @@ impl Element {
         matches!(self, Self::Expiry | Self::Floor | Self::Birth(_))
     }
 
+    /// Whether a write of it to a Redis key can be an [update](crate::Provenance). Members of sets and entries of streams are only added.
+    pub(crate) fn can_be_updated(&self) -> bool {
+        matches!(self, Self::Value | Self::Field(_) | Self::Score(_))
+            || KeyType::of(self) == Some(KeyType::List)
+    }
+
     /// The byte that follows [`stored_key`]. [`Element::Value`] has none.
     fn tag(&self) -> Option<u8> {
         Some(match self {

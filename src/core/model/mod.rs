@@ -15,6 +15,7 @@ pub mod glob;
 pub(crate) mod hlc;
 pub(crate) mod ids;
 pub(crate) mod limits;
+pub(crate) mod provenance;
 pub(crate) mod record;
 pub(crate) mod score_condition;
 pub(crate) mod selection;

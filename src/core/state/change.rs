@@ -4,11 +4,12 @@ use bytes::Bytes;
 
 use crate::model::record::{Version, WriteKind};
 use crate::model::store::StoreError;
-use crate::{Dot, Element, RecordKey, Timestamp, Wall};
+use crate::{Dot, Element, Provenance, RecordKey, Timestamp, Wall};
 
 use super::{Denied, Etag, Rules};
 
 /// A write that is being applied.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Change<'a> {
     pub(super) key: &'a Bytes,
     pub(super) timestamp: Timestamp,
@@ -16,8 +17,16 @@ pub(super) struct Change<'a> {
     pub(super) mark: Timestamp,
     /// Whether an addition begins another sum if the last one has another mark.
     pub(super) splits_sums: bool,
+    /// Whether an addition gets the mark of its counter instead of `mark`, if that exists.
+    pub(super) keeps_births: bool,
+    /// What has a lower mark has expired, so no write builds on it.
+    pub(super) lowest_mark: Timestamp,
     /// The kind of the next version.
     pub(super) kind: WriteKind,
+    /// Whether the next version is an [update](crate::Provenance), if it finds a value.
+    pub(super) is_update: bool,
+    /// Whether the removal of a whole key also removes the updates that other regions make meanwhile.
+    pub(super) deletes_updates: bool,
     /// Whether an addition goes to the [base](crate::Sum::is_base) of its counter.
     pub(super) sets_base: bool,
     /// Values that expire by this time are gone.
@@ -37,7 +46,11 @@ impl<'a> Change<'a> {
             timestamp,
             mark: Timestamp::ZERO,
             splits_sums: false,
+            keeps_births: false,
+            lowest_mark: Timestamp::ZERO,
             kind: WriteKind::Plain,
+            is_update: false,
+            deletes_updates: false,
             sets_base: false,
             expired_until: Wall(timestamp.micros),
             dot,
@@ -62,6 +75,17 @@ impl<'a> Change<'a> {
             kind: self.kind,
             supersedes: false,
             condition: None,
+            provenance: None,
+        }
+    }
+
+    /// The version of a value that replaces `before`.
+    pub(super) fn version_after(&self, before: &Version, value: Option<Bytes>) -> Version {
+        let is_update = self.is_update && value.is_some() && before.timestamp >= self.lowest_mark;
+
+        Version {
+            provenance: Provenance::after(is_update.then_some(before)),
+            ..self.version(self.replaced(before), value)
         }
     }
 

@@ -233,7 +233,8 @@ fn has_data(element: &Element, record: &Record) -> bool {
         return conflict.loser.value.is_some();
     }
 
-    !element.is_about_life() && record.marks().next().is_some()
+    let is_hidden_update = matches!(record, Record::Latest(it) if it.stored_value().is_some());
+    !element.is_about_life() && (is_hidden_update || record.marks().next().is_some())
 }
 
 /// Applies [`Command::Erase`](crate::Command::Erase).

@@ -10,7 +10,7 @@ use super::heads::RecordWriter;
 use super::migrate::Rule;
 use super::partition::{PartitionData, large_value_of};
 use super::read::{read_record, without_cleared};
-use super::record_merge::{Arrival, Merged, RecordMerge, for_each_writer, is_conflict};
+use super::record_merge::{Arrival, Merged, RecordMerge, conflicting_write, for_each_writer};
 use super::{ChangeLogEntry, ReplicationBatch, Reply, Rules, data_model};
 
 /// Each record, and whether the next one is of another key.
@@ -197,14 +197,14 @@ impl<'a> Merger<'a> {
     ) -> Result<Merged, StoreError> {
         let key = &record.0.key;
         let is_replaced = |data: &PartitionData, ours: &Version| {
-            theirs.rank() > ours.rank() && !is_conflict(data, ours, theirs)
+            theirs.rank() > ours.rank() && conflicting_write(data, ours, theirs).is_none()
         };
         let is_emptied = self.data.begin_overwrite_if(key, is_replaced, store)?;
 
         let merged = data_model::merge_record(self.data, record, true, merging, store)?;
 
         if is_emptied || merged.has_changed && merged.is_live {
-            self.data.end_overwrite(key, store)?;
+            self.data.end_overwrite(key, is_emptied, store)?;
         }
         Ok(merged)
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use crate::model::provenance::Rank;
 use crate::model::record::{Conflict, Record, Version};
 use crate::model::store::{Store, StoreError};
 use crate::{Coverage, Dot, Element, RecordKey, RegionId, Wall};
@@ -152,10 +153,10 @@ impl<'a> RecordMerge<'a> {
         theirs: &Version,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        if !is_conflict(data, ours, theirs) {
+        let Some(winner) = conflicting_write(data, ours, theirs) else {
             return Ok(());
-        }
-        *self.lost.entry(theirs.dot.origin.region).or_default() += 1;
+        };
+        *self.lost.entry(winner.1.origin.region).or_default() += 1;
         self.collisions
             .push(collision_between(data, key, ours, theirs));
 
@@ -172,7 +173,7 @@ impl<'a> RecordMerge<'a> {
         let now = data.state().closed_timestamp.micros;
         let conflict = Conflict {
             dot,
-            winner: theirs.rank(),
+            winner,
             loser: ours.clone(),
             expires: Wall(now.saturating_add(kept_micros)),
         };
@@ -188,12 +189,18 @@ impl<'a> RecordMerge<'a> {
     }
 }
 
-/// Whether a value that this region has written loses to a concurrent version.
-pub(super) fn is_conflict(data: &PartitionData, ours: &Version, theirs: &Version) -> bool {
+/// The concurrent write to which a value that this region has written loses, if any.
+pub(super) fn conflicting_write(
+    data: &PartitionData,
+    ours: &Version,
+    theirs: &Version,
+) -> Option<Rank> {
     let is_own = data.state().origin == Some(ours.dot.origin);
-    let is_concurrent = ours.timestamp > theirs.replaced;
+    // A deletion that hides an update is earlier than that, and so cannot have seen it.
+    let is_concurrent = ours.timestamp > theirs.replaced || ours.rank() >= theirs.rank();
 
-    is_own && ours.value.is_some() && theirs.rank() > ours.rank() && is_concurrent
+    let can_lose = is_own && ours.value.is_some() && is_concurrent;
+    ours.loses_to(theirs).filter(|_| can_lose)
 }
 
 /// Visits the changes whose entries in the logs name a record.

@@ -189,7 +189,7 @@ impl<'a> Writer<'a> {
         let is_emptied = is_overwrite && self.data.begin_overwrite(&write.key, store)?;
         let result = self.apply_op(write, &mut change, store)?;
         if is_emptied || is_overwrite && result.is_ok() {
-            self.data.end_overwrite(&write.key, store)?;
+            self.data.end_overwrite(&write.key, is_emptied, store)?;
         }
 
         let counter = match result {
@@ -333,7 +333,11 @@ impl<'a> Writer<'a> {
                 self.redis().update_key_v8(update, *life, change, store)?;
             }
             WriteOp::CausalUpdate(update, life) => {
-                self.redis().update_key(update, *life, change, store)?;
+                self.redis().update_key(update, *life, 0, change, store)?;
+            }
+            WriteOp::DependentUpdate(update, life, dependent) => {
+                self.redis()
+                    .update_key(update, *life, *dependent, change, store)?;
             }
             WriteOp::Edit(edit) => result = self.elements().edit(write, edit, change, store)?,
             WriteOp::Tables(effects) => Tables::new(self.data).apply(effects, change, store)?,

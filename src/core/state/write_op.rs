@@ -103,6 +103,12 @@ pub enum WriteOp {
         #[serde(with = "crate::state::whole_update")] Box<KeyUpdate>,
         Life,
     ),
+    /// Like [`WriteOp::CausalUpdate`], with [`Intent::dependent`](super::Intent::dependent).
+    DependentUpdate(
+        #[serde(with = "crate::state::whole_update")] Box<KeyUpdate>,
+        Life,
+        usize,
+    ),
 }
 
 impl WriteOp {
@@ -124,7 +130,8 @@ impl WriteOp {
             Self::Tables(effects) => effects.iter().map(Effect::size).sum(),
             Self::Update(update)
             | Self::LifecycleUpdate(update, ..)
-            | Self::CausalUpdate(update, _) => update.elements.size(),
+            | Self::CausalUpdate(update, _)
+            | Self::DependentUpdate(update, ..) => update.elements.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -142,7 +149,8 @@ impl WriteOp {
             Self::Tables(effects) => effects.len(),
             Self::Update(update)
             | Self::LifecycleUpdate(update, ..)
-            | Self::CausalUpdate(update, _) => update.elements.elements(),
+            | Self::CausalUpdate(update, _)
+            | Self::DependentUpdate(update, ..) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -174,7 +182,8 @@ impl WriteOp {
             Self::Change(change) => change.put.is_empty() && change.add.is_empty(),
             Self::Update(update)
             | Self::LifecycleUpdate(update, ..)
-            | Self::CausalUpdate(update, _) => {
+            | Self::CausalUpdate(update, _)
+            | Self::DependentUpdate(update, ..) => {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),

@@ -1,7 +1,7 @@
 //! Concurrent writes: in one batch, and in several regions.
 
 use super::*;
-use crate::{Collection, IdempotencyKey, Session};
+use crate::{Collection, Condition, IdempotencyKey, Session};
 
 /// If they had the same change number, a write that replaces one of them would replace both.
 #[test]
@@ -37,6 +37,36 @@ fn a_write_that_has_seen_another_is_no_conflict() {
     cluster.run(1);
     assert_eq!(cluster.values(US, "k"), ["eu"]);
     assert!(!conflicts(&mut cluster, US, written));
+}
+
+#[test]
+fn a_conditional_put_loses_to_an_earlier_delete_and_is_kept() {
+    // The delete may come back together with the put that it has hidden.
+    for is_first_at_deleter in [false, true] {
+        let mut cluster = Cluster::new(&[US, EU], LWW);
+        let created = cluster.write(US, "k", put("old"));
+        cluster.run(1);
+
+        let deleted = cluster.write(US, "k", WriteOp::Delete { context: None });
+        cluster.now += 1_000;
+        let update = Write {
+            condition: created.etag.map(Condition::Matches),
+            ..Write::new(Bytes::from("k"), put("new"))
+        };
+        let updated = cluster.write_all(EU, vec![update]).remove(0);
+        if is_first_at_deleter {
+            cluster.pass_on(EU, US);
+        }
+        cluster.pass_on(US, EU);
+        cluster.run(1);
+
+        assert!(cluster.values(US, "k").is_empty() && cluster.has_converged());
+        let kept = record_key("k", Element::Conflict(updated.dot.unwrap()));
+        let Some(Record::Conflict(conflict)) = cluster.record(US, &kept) else {
+            panic!("the put is not kept");
+        };
+        assert_eq!(Some(conflict.winner.1), deleted.dot);
+    }
 }
 
 #[test]

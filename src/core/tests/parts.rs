@@ -28,7 +28,7 @@ impl Cluster {
 
 #[test]
 fn each_message_can_be_decoded_on_both_sides_of_the_limit() {
-    for members in [45_000, 70_000] {
+    for members in [43_000, 70_000] {
         let mut cluster = connected(&[US, EU]);
         cluster.drops = |it| codec::decode::<RegionMessage>(1, &codec::encode(1, it)).is_err();
 
@@ -46,7 +46,7 @@ fn each_message_can_be_decoded_on_both_sides_of_the_limit() {
 #[test]
 fn an_entry_that_can_be_decoded_is_not_divided() {
     let mut cluster = connected(&[US, EU]);
-    let ids = (0..45_000).map(|id: u32| id.to_string().into());
+    let ids = (0..43_000).map(|id: u32| id.to_string().into());
     cluster.write(US, "s", add_members(ids.collect()));
     cluster.tick(US);
 

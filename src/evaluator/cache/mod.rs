@@ -389,6 +389,7 @@ impl ObjectCache {
         &mut self,
         mut written: Vec<Bytes>,
         life: Life,
+        leaves_expired: bool,
         slice: usize,
         mut visit: impl FnMut(&Bytes, Option<&Object>, Option<(KeyUpdate, Life)>),
     ) {
@@ -418,7 +419,7 @@ impl ObjectCache {
             };
             (entry.is_in_round, entry.effects_bytes) = (false, 0);
             entry.is_changed_in_round = false;
-            let mut update = entry.object.take_update(self.time, life);
+            let mut update = entry.object.take_update(self.time, life, leaves_expired);
             self.memory.count(&key, entry);
             if entry.object.value().is_some() {
                 self.flushes.on_written(&key);

@@ -85,6 +85,7 @@ fn hset(db: &mut Db<'_>, mut arguments: Arguments<'_>, command: &str) -> Result<
     for (name, value) in arguments.pairs() {
         added += usize::from(hash.set(name, value.clone()));
     }
+    db.note_independent(key, arguments.rest().iter().step_by(2));
     db.emit(Class::Hash, "hset", key);
     Ok(added)
 }

@@ -157,7 +157,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
     let direction = options.direction();
     let set = db.write_named::<SortedSet>(key, given.iter().map(|(_, member)| *member))?;
     let (mut new, mut changed, mut sum) = (0, 0, Reply::Null);
-    let mut written = Vec::new();
+    let (mut written, mut dependent) = (Vec::new(), Vec::new());
     for (number, member) in given {
         let before = set.score(member);
         let score = match before {
@@ -179,6 +179,7 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
         if adds {
             set.add(member, number, direction);
         } else {
+            dependent.extend((only_old && !set.is_changed(member)).then_some(member));
             set.set_towards(member, score, direction);
             written.push(member);
         }
@@ -196,7 +197,10 @@ fn zadd(db: &mut Db<'_>, mut arguments: Arguments<'_>, given: Options) -> Result
             db.claim_created(key, member);
         }
     }
-    if !adds && !only_old {
+    if only_old {
+        db.note_dependent(key, dependent);
+    } else if !adds {
+        db.note_independent(key, written.iter().copied());
         db.note_added(key, written);
     }
     if new + changed > 0 {

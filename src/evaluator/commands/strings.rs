@@ -133,7 +133,12 @@ fn set(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         db.claim_created(key, b"");
     }
 
-    db.set_text(key, text.clone(), matches!(expiry, Expiry::Keep))?;
+    let keeps_expiry = matches!(expiry, Expiry::Keep);
+    if condition == Some(Condition::Exists) {
+        db.set_existing_text(key, text.clone(), keeps_expiry)?;
+    } else {
+        db.set_text(key, text.clone(), keeps_expiry)?;
+    }
     db.emit(Class::String, "set", key);
     if let Some(deadline) = expires {
         db.set_expires(key, expires)?;

@@ -3,6 +3,7 @@
 mod all_keys;
 mod blind;
 mod capacity;
+mod dependent;
 mod fields;
 pub(crate) mod flushes;
 pub(crate) mod groups;
@@ -20,7 +21,9 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluation, RegionRank, Reply, Wanted,
 };
 use sterna_core::state::{Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
-use sterna_core::{Eviction, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp};
+use sterna_core::{
+    Eviction, Feature, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp,
+};
 
 use crate::cache::ObjectCache;
 use crate::databases::stored_key;
@@ -615,7 +618,11 @@ impl<'a> Db<'a> {
             }
             writes.extend(update.map(|(update, life)| Write::update(key.clone(), update, life)));
         };
-        self.cache.end_round(swept, life, slice, visit);
+        let leaves_expired = Feature::LateRenewals.is_in(self.cluster_version)
+            && !life.is_single_region
+            && !life.is_cache;
+        self.cache
+            .end_round(swept, life, leaves_expired, slice, visit);
         self.end_notifications(written);
         Evaluation {
             results: tasks.results,

@@ -51,6 +51,8 @@ pub(crate) struct Object {
     long_names: BTreeMap<Bytes, Bytes>,
     /// Which stored elements the next update keeps.
     keep: Keep,
+    /// Whether `keep` removes elements that clients could see, and not only hidden ones.
+    is_emptied: bool,
     /// Whether the store may have a deadline, even if the key shows none.
     has_stored_expiry: bool,
     /// Whether the key was deleted, or its expiry changed, since the last update.
@@ -71,6 +73,9 @@ pub(crate) struct Object {
     is_set: bool,
     /// The stored names of the members that were added blindly since the last update.
     blind: BTreeSet<Bytes>,
+    /// The stored names of the members and fields that were written since the last update only because they existed. That of a string is
+    /// empty.
+    dependent: BTreeSet<Bytes>,
     /// Stored elements that the next update removes and that the value does not track, and their size with that of `trimmed`.
     removed: (Vec<Element>, usize),
     /// The ranges of elements that the next update removes as a whole.
@@ -173,6 +178,7 @@ impl Object {
     fn replace_by_nothing(&mut self) {
         let mut old = std::mem::take(self);
         (self.keep, self.is_changed, self.seen_edits) = (Keep::Nothing, true, u64::MAX);
+        self.is_emptied = true;
         (self.has_stored_expiry, self.new_deadline) = (old.has_stored_expiry, old.new_deadline);
         (self.end, self.early, self.has_other_type) = (old.end, old.early, old.has_other_type);
         let is_collection = |value: &Value| value.key_type() != KeyType::String;
@@ -228,6 +234,28 @@ impl Object {
     /// Records that a command has replaced the value together with its time to live.
     pub(crate) fn note_set(&mut self) {
         self.is_set = true;
+        self.dependent.clear();
+    }
+
+    /// Whether a command has replaced the string since the last update, and would have done so to a missing key.
+    pub(crate) fn is_set_blindly(&self) -> bool {
+        self.is_set && self.dependent.is_empty()
+    }
+
+    /// Records that a command has written an element only because it existed.
+    pub(crate) fn note_dependent(&mut self, name: &Bytes) {
+        self.dependent.insert(long_names::stored(name));
+    }
+
+    /// Records that a command has written elements, and would have created them.
+    pub(crate) fn note_independent<'n>(&mut self, names: impl IntoIterator<Item = &'n Bytes>) {
+        if self.dependent.is_empty() {
+            return;
+        }
+
+        for name in names {
+            self.dependent.remove(&long_names::stored(name));
+        }
     }
 
     /// Records that a command has added a member without looking at the key.
@@ -310,7 +338,8 @@ impl Object {
         change
     }
 
-    /// What the commands since the last call have meant. Moves their blind additions to the end of `change`.
+    /// What the commands since the last call have meant. Moves their dependent writes to the start of `change`, and their blind
+    /// additions to its end.
     fn take_intent(&mut self, change: &mut KeyChange) -> Intent {
         let names = std::mem::take(&mut self.blind);
         let is_blind = |(element, _): &(Element, Bytes)| matches!(element, Element::Member(name) | Element::Score(name) if names.contains(name));
@@ -321,11 +350,27 @@ impl Object {
             blind = change.put.len() - change.put.partition_point(|it| !is_blind(it));
         }
 
+        let names = std::mem::take(&mut self.dependent);
+        let is_dependent = |(element, _): &(Element, Bytes)| {
+            matches!(
+                element,
+                Element::Value | Element::Field(_) | Element::Score(_)
+            ) && names.contains(element.name())
+        };
+
+        let mut dependent = 0;
+        let checked = change.put.len() - blind;
+        if let Some(put) = change.put.get_mut(..checked).filter(|_| !names.is_empty()) {
+            put.sort_by_cached_key(|it| !is_dependent(it));
+            dependent = put.partition_point(is_dependent);
+        }
+
         let is_string = matches!(self.value, Some(Value::String(_)));
         Intent {
             is_set: std::mem::take(&mut self.is_set) && is_string,
             expire_if: self.expire_if.take().unwrap_or_default(),
             blind,
+            dependent,
             ..Intent::default()
         }
     }
@@ -366,8 +411,13 @@ impl Object {
     }
 
     /// Takes the changes since the last call. `None` if there are none: then hidden elements stay, too. `life` has the fields that are the
-    /// same for all keys.
-    pub(crate) fn take_update(&mut self, time: KeyTime, life: Life) -> Option<(KeyUpdate, Life)> {
+    /// same for all keys. With `leaves_expired`, the update spares the expired elements of the type that it writes.
+    pub(crate) fn take_update(
+        &mut self,
+        time: KeyTime,
+        life: Life,
+        leaves_expired: bool,
+    ) -> Option<(KeyUpdate, Life)> {
         let mut elements = self.take_change();
         let intent = self.take_intent(&mut elements);
         let trimmed = std::mem::take(&mut self.trimmed);
@@ -376,6 +426,10 @@ impl Object {
             self.deleted_type = deleted.value.as_ref().map(Value::key_type);
             self.discarded = deleted.value.map(Box::new);
         }
+        let is_emptied = std::mem::take(&mut self.is_emptied);
+        let written_type = self.value.as_ref().map(Value::key_type);
+        let spared_type = written_type.filter(|_| leaves_expired && !is_emptied);
+
         let is_created = std::mem::take(&mut self.is_created) && self.value().is_some();
         if self.value().is_none() {
             (self.value, self.expires, self.seen_edits) = (None, None, 0);
@@ -416,7 +470,10 @@ impl Object {
             None => Ttl::Untouched,
         };
         self.has_stored_expiry |= deadline.is_some();
-        let keep = std::mem::replace(&mut self.keep, Keep::All);
+        let keep = match std::mem::replace(&mut self.keep, Keep::All) {
+            Keep::Nothing => spared_type.map_or(Keep::Nothing, Keep::Only),
+            keep @ (Keep::All | Keep::Only(_)) => keep,
+        };
         let update = KeyUpdate {
             time,
             keep,

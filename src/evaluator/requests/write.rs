@@ -47,7 +47,12 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
     let (mut new_etag, mut sum) = (None, None);
     match op {
         WriteOp::Put { value, .. } => {
-            db.set_text(key, detach(value), false)?;
+            if matches!(write.condition, Some(Condition::Matches(_))) {
+                db.set_existing_text(key, detach(value), false)?;
+            } else {
+                db.set_text(key, detach(value), false)?;
+            }
+
             let millis = write
                 .ttl
                 .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
@@ -97,6 +102,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
+        | WriteOp::DependentUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
@@ -152,6 +158,7 @@ fn change_map(
     for name in remove {
         hash.remove(name);
     }
+    db.note_independent(key, put.iter().map(|(name, _)| name));
     db.emit_counted(Class::Hash, "hincrby", key, add.len());
     db.emit_counted(Class::Hash, "hset", key, put.len());
     db.emit_counted(Class::Hash, "hdel", key, remove.len());

@@ -71,6 +71,11 @@ impl Hash {
         is_new
     }
 
+    /// Whether a field was set or added to since the last round.
+    pub(crate) fn is_changed(&self, name: &Bytes) -> bool {
+        self.changed.contains(name)
+    }
+
     pub(crate) fn set_keeping_deadline(&mut self, name: &Bytes, text: Bytes) {
         self.change(name, |field| field.set(text));
     }

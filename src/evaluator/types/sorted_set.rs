@@ -332,6 +332,11 @@ impl SortedSet {
         self.change(member, |entry| entry.add(delta, direction))
     }
 
+    /// Whether the score of a member was set or added to since the last round.
+    pub(crate) fn is_changed(&self, member: &Bytes) -> bool {
+        self.changed.contains(member)
+    }
+
     fn change(&mut self, member: &Bytes, change: impl FnOnce(&mut Score)) -> bool {
         let score = self.scores.get(member).cloned();
         let before = score.as_ref().map(Score::value);

@@ -50,6 +50,7 @@ impl ClientWrite {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
+            | WriteOp::DependentUpdate(..)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
             | WriteOp::PutSiblings { .. }
@@ -87,6 +88,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
+        | WriteOp::DependentUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
@@ -111,6 +113,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
+        | WriteOp::DependentUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

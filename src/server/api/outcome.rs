@@ -41,6 +41,7 @@ impl WriteKind {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
+            | WriteOp::DependentUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

@@ -52,6 +52,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::Update(_)
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
+        | WriteOp::DependentUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

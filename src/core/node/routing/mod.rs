@@ -161,6 +161,7 @@ impl Node {
             | WriteOp::Update(_)
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
+            | WriteOp::DependentUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

@@ -114,13 +114,13 @@ impl Elements<'_> {
             range: TrimRange::FieldDeadlines,
             observed: Observed::default(),
         });
-        self.put_clear(
-            collection,
-            all,
-            sums.into_iter().chain(deadlines),
-            change,
-            store,
-        )
+        let updates = (change.deletes_updates && collection == Collection::Map).then(|| Trim {
+            range: TrimRange::Updates,
+            observed: all.clone(),
+        });
+
+        let trims = sums.into_iter().chain(deadlines).chain(updates);
+        self.put_clear(collection, all, trims, change, store)
     }
 
     /// Removes a range of elements with a single record.

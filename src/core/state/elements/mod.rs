@@ -9,11 +9,12 @@ use crate::model::record::{Record, Siblings, Sum, Version, counter_value};
 use crate::model::store::{ColumnFamily, Store, StoreError, decode_value, encode_value};
 use crate::state::migrate::Rule;
 use crate::{
-    Addition, Direction, Dot, Element, Extra, Limits, PartitionId, Read, RecordKey, ScoreCondition,
-    Timestamp, VersionVector,
+    Addition, Direction, Dot, Element, Extra, Feature, Limits, PartitionId, Provenance, Read,
+    RecordKey, ScoreCondition, Timestamp, VersionVector,
 };
 
 use super::change::{Change, OpResult};
+use super::feed::register_and_counter;
 use super::partition::{PartitionData, RowChange};
 use super::read::{etag_of, read_record};
 use super::redis::cleared_sums::clear_of_sums;
@@ -81,7 +82,8 @@ impl<'a> Elements<'a> {
         }
         let record = match (current, change.rules.has_siblings) {
             (Some(Record::Latest(before)), _) => {
-                Record::Latest(change.version(change.replaced(&before), value.cloned()))
+                change.is_update = is_live && self.is_update(write, &before, change);
+                Record::Latest(change.version_after(&before, value.cloned()))
             }
             (None, false) => Record::Latest(change.version(Timestamp::ZERO, value.cloned())),
             (siblings, _) => {
@@ -109,6 +111,19 @@ impl<'a> Elements<'a> {
             }
         }
         Ok(Ok(()))
+    }
+
+    /// Whether a write that finds a value in an HTTP keyspace is an [update](Provenance).
+    fn is_update(&self, write: &Write, found: &Version, change: &Change<'_>) -> bool {
+        let state = self.data.state();
+        let has_other_regions = state.coverage.incarnations.len() > 1;
+
+        let depends_on_value = write.condition.is_some() || matches!(write.op, WriteOp::Edit(_));
+        let keeps_expiring = found.expires.is_some() && change.expires.is_some();
+
+        Feature::Updates.is_in(state.cluster_version)
+            && has_other_regions
+            && (depends_on_value || keeps_expiring)
     }
 
     /// Replaces the versions that the writer has seen by the new one, if there is a value.
@@ -215,6 +230,9 @@ impl<'a> Elements<'a> {
         let condition =
             direction.map(|direction| ScoreCondition::after(&siblings.versions, direction));
 
+        let is_updated = |it: &&Version| change.is_update && it.mark() >= change.lowest_mark;
+        let provenance = Provenance::after(siblings.versions.iter().filter(is_updated));
+
         let is_there = !siblings.versions.is_empty();
         let is_own = |version: &Version| version.dot.origin == change.dot.origin;
         let supersedes = is_there
@@ -230,6 +248,7 @@ impl<'a> Elements<'a> {
             Some(value) => siblings.add(Version {
                 supersedes,
                 condition,
+                provenance,
                 ..change.version(change.mark, Some(value))
             }),
             None if !is_there => return Ok(()),
@@ -238,10 +257,45 @@ impl<'a> Elements<'a> {
         self.put(key, &Record::Siblings(siblings), change, store)
     }
 
-    /// The current sum of this region. Creates it if there is none.
-    fn own_sum<'s>(sums: &'s mut Vec<Sum>, change: &Change<'_>) -> Option<&'s mut Sum> {
+    /// The mark of an addition to a counter with these sums.
+    ///
+    /// A client may send `EXPIRE` only after the first increment. With the birth of the counter, the later increments end by that deadline,
+    /// even those that a region makes after it without knowing it.
+    fn mark_of_addition(
+        &self,
+        counter: &RecordKey,
+        sums: &[Sum],
+        change: &Change<'_>,
+        store: &impl Read,
+    ) -> Result<Timestamp, StoreError> {
+        if !change.keeps_births {
+            return Ok(change.mark);
+        }
+        let is_visible = |mark: &Timestamp| *mark >= change.lowest_mark;
+
+        let marks = sums.iter().filter(|it| !it.is_reset()).map(|it| it.mark);
+        if let Some(birth) = marks.filter(is_visible).max() {
+            return Ok(birth);
+        }
+
+        // The counter may have begun with a value.
+        let Some((register, _)) = register_and_counter(&counter.element) else {
+            return Ok(change.mark);
+        };
+        let register = read_record(self.partition.records(), &change.element(register), store)?;
+        let marks = register.iter().flat_map(Record::marks);
+        let set_at = marks.filter(is_visible).max();
+        Ok(set_at.map_or(change.mark, |it| it.min(change.mark)))
+    }
+
+    /// The sum of this region for an addition with this mark. Creates it if there is none.
+    fn own_sum<'s>(
+        sums: &'s mut Vec<Sum>,
+        mark: Timestamp,
+        change: &Change<'_>,
+    ) -> Option<&'s mut Sum> {
         let dot = change.dot;
-        let is_other = |sum: &Sum| change.splits_sums && !sum.is_reset() && sum.mark != change.mark;
+        let is_other = |sum: &Sum| change.splits_sums && !sum.is_reset() && sum.mark != mark;
         let is_own = |sum: &Sum| {
             sum.began.origin == dot.origin && sum.is_base == change.sets_base && !is_other(sum)
         };
@@ -272,7 +326,7 @@ impl<'a> Elements<'a> {
         store: &impl Read,
     ) -> OpResult {
         let mut sums = self.data.sums(&change.element(element.clone()), store)?;
-        let sum = Self::own_sum(&mut sums, change).filter(|sum| !sum.is_reset());
+        let sum = Self::own_sum(&mut sums, change.mark, change).filter(|sum| !sum.is_reset());
         let total = sum.map_or(0, |sum| sum.total);
         Ok(total
             .checked_add(delta)
@@ -307,7 +361,8 @@ impl<'a> Elements<'a> {
             clear.reset_hidden(&mut sums, change.dot);
         }
 
-        if let Some(sum) = Self::own_sum(&mut sums, change) {
+        let mark = self.mark_of_addition(&key, &sums, change, store)?;
+        if let Some(sum) = Self::own_sum(&mut sums, mark, change) {
             if let Some(addition) = addition {
                 sum.extra.add(addition);
             }
@@ -318,7 +373,7 @@ impl<'a> Elements<'a> {
                     } else {
                         sum.mark
                     };
-                    sum.mark = since_reset.max(change.mark);
+                    sum.mark = since_reset.max(mark);
                     (sum.total, sum.last) = (total, change.dot.number);
                 }
                 // The sum was reset, so a new one can begin. An addition with a mark cannot be denied: its client has the reply.
@@ -328,7 +383,7 @@ impl<'a> Elements<'a> {
                         last: change.dot.number,
                         total: delta,
                         reset: None,
-                        mark: change.mark,
+                        mark,
                         extra: Extra::default(),
                         is_base: change.sets_base,
                     });
@@ -353,7 +408,10 @@ impl<'a> Elements<'a> {
         if sums.iter().all(Sum::is_reset) {
             return Ok(());
         }
-        for sum in &mut sums {
+
+        // A merge keeps the greater of two resets. So to reset a sum again could leave this region with one that the others discard.
+        let resets_again = !Feature::CounterBirths.is_in(self.data.state().cluster_version);
+        for sum in sums.iter_mut().filter(|it| resets_again || !it.is_reset()) {
             sum.reset_by(change.dot);
         }
         self.put(key, &Record::Counter(sums), change, store)

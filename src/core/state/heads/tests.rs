@@ -58,6 +58,7 @@ fn record(name: &[u8], bytes: Option<usize>) -> Bytes {
         kind: crate::WriteKind::Plain,
         supersedes: bytes % 2 == 1,
         condition: None,
+        provenance: None,
     };
     let versions = bytes.map(version).into_iter().collect();
     encode_value(

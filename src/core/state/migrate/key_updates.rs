@@ -142,7 +142,7 @@ impl RedisKeys<'_> {
         if is_write && view.expired_below() > Timestamp::ZERO {
             floor = view.lowest_mark();
         }
-        let view = self.end_key(view, floor, update, life, change, store)?;
+        let view = self.end_key(view, update.ending(floor), life, change, store)?;
 
         let birth = inherited.map(|seen| seen.max(view.lowest_mark()));
         match update.ttl {

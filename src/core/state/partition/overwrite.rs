@@ -23,7 +23,7 @@ impl Write {
 
         match &self.op {
             WriteOp::Put { value, .. } => is_large(value) && self.condition.is_none(),
-            WriteOp::CausalUpdate(update, _) => {
+            WriteOp::CausalUpdate(update, _) | WriteOp::DependentUpdate(update, ..) => {
                 update.intent.is_set
                     && matches!(&update.elements.put[..], [(Element::Value, value)] if is_large(value))
             }
@@ -137,10 +137,12 @@ impl PartitionData {
         }
     }
 
-    /// Stores the summary of the value that was just written.
+    /// Stores the summary of the value that was just written or merged, if that is large. A merge may also have hidden it, or have shown
+    /// a later update.
     pub(in crate::state) fn end_overwrite(
         &self,
         key: &[u8],
+        is_emptied: bool,
         store: &mut RecordWriter<'_>,
     ) -> Result<(), StoreError> {
         let space = ColumnFamily::Records;
@@ -153,10 +155,10 @@ impl PartitionData {
         };
 
         let value = version.value.replace(Bytes::new()).unwrap_or_default();
-        assert!(
-            value.len() >= LARGE_VALUE_BYTES,
-            "an emptied value is overwritten"
-        );
+        if value.len() < LARGE_VALUE_BYTES {
+            assert!(!is_emptied, "an emptied value is overwritten");
+            return Ok(());
+        }
 
         let summary = Summary {
             head: store.finish_key(&name)?,

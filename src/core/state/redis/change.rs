@@ -68,14 +68,15 @@ impl RedisKeys<'_> {
         if let Some(deletion) = wanted.delete {
             self.delete_key(deletion, change, store)?;
         }
-        self.change_elements(wanted, |_| WriteKind::Plain, change, store)
+        self.change_elements(wanted, |_, _| (WriteKind::Plain, false), change, store)
     }
 
-    /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`].
+    /// Removes and writes elements. `kind_of` takes an index into [`KeyChange::put`] with its element, and also tells whether it is an
+    /// [update](crate::Provenance).
     pub(super) fn change_elements(
         &mut self,
         wanted: &KeyChange,
-        kind_of: impl Fn(usize) -> WriteKind,
+        kind_of: impl Fn(usize, &Element) -> (WriteKind, bool),
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
@@ -83,7 +84,7 @@ impl RedisKeys<'_> {
             self.remove_element(element.clone(), change, store)?;
         }
         for (index, (element, value)) in wanted.put.iter().enumerate() {
-            change.kind = kind_of(index);
+            (change.kind, change.is_update) = kind_of(index, element);
             match element {
                 Element::Value | Element::Expiry => {
                     self.write_latest(element.clone(), Some(value), change, store)?;
@@ -164,17 +165,23 @@ impl RedisKeys<'_> {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key = change.element(element);
-        let (has_value, replaced) = match self.data.load(&key, store)? {
-            Some(Record::Latest(before)) => (before.value.is_some(), change.replaced(&before)),
-            Some(Record::Expired(before)) => (false, before.of.0),
+        let value = value.cloned();
+        let (has_value, version) = match self.data.load(&key, store)? {
+            Some(Record::Latest(before)) => {
+                (before.value.is_some(), change.version_after(&before, value))
+            }
+            Some(Record::Expired(before)) => (false, change.version(before.of.0, value)),
             // An expiry from a region that has cluster version 9 already.
-            Some(Record::Siblings(_)) if key.element == Element::Expiry => (true, Timestamp::ZERO),
-            Some(_) | None => (false, Timestamp::ZERO),
+            Some(Record::Siblings(_)) if key.element == Element::Expiry => {
+                (true, change.version(Timestamp::ZERO, value))
+            }
+            Some(_) | None => (false, change.version(Timestamp::ZERO, value)),
         };
-        if value.is_none() && !has_value {
+        if version.value.is_none() && !has_value {
             return Ok(());
         }
-        let record = Record::Latest(change.version(replaced, value.cloned()));
+
+        let record = Record::Latest(version);
         self.elements().put(key, &record, change, store)
     }
 }

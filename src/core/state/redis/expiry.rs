@@ -1,5 +1,6 @@
 //! Writes and sweeps the [siblings](super::deadlines) in the expiry of a Redis key.
 
+use crate::model::element::KeyType;
 use crate::model::record::{Record, Version};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
@@ -12,7 +13,7 @@ use super::update::{Keep, KeyUpdate, Life, Ttl};
 use super::view::KeyView;
 
 /// An expiry keeps this many passed deadlines. An earlier one would matter only if other regions had renewed each of them.
-const PASSED_MAX: usize = 4;
+pub(super) const PASSED_MAX: usize = 4;
 
 impl RedisKeys<'_> {
     /// Sets or removes the deadline of a key with this birth, or of a new one, if the update changes it.
@@ -26,6 +27,10 @@ impl RedisKeys<'_> {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let is_set = update.intent.is_set;
+        // Without a record of the new life, the change feed would find hidden elements at each write, and send the whole key again.
+        let is_collection = update.key_type().is_some_and(|it| it != KeyType::String);
+        let notes_birth = update.has_value() || is_collection && self.may_be_renewed(view, life);
+
         let wanted = match update.ttl {
             Ttl::Until(millis) => DeadlineChange {
                 millis: Some(millis),
@@ -35,7 +40,7 @@ impl RedisKeys<'_> {
             Ttl::None if view.deadline().is_some() || is_set && view.has_stored_expiry() => {
                 DeadlineChange::default()
             }
-            Ttl::None if view.has_passed() && birth.is_none() && update.has_value() => {
+            Ttl::None if view.has_passed() && birth.is_none() && notes_birth => {
                 DeadlineChange::BIRTH
             }
             Ttl::None | Ttl::Untouched | Ttl::Same | Ttl::Swept => return Ok(()),
@@ -110,9 +115,9 @@ impl RedisKeys<'_> {
         };
 
         if update.keep != Keep::All {
-            self.end_key(view, floor, update, life, change, store)?;
+            self.end_key(view, update.ending(floor), life, change, store)?;
         } else if due.limit > Timestamp::ZERO && view.hides_any(&mut 0, store)? {
-            let view = self.end_key(view, floor, update, life, change, store)?;
+            let view = self.end_key(view, update.ending(floor), life, change, store)?;
             self.keep_only(&view, &|_| true, change, store)?;
         }
 

@@ -7,21 +7,43 @@ use crate::model::record::{Record, WriteKind};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
 use crate::state::migrate::Rule;
-use crate::{Element, Timestamp};
+use crate::{Element, Feature, RecordKey, Timestamp};
 
 use super::RedisKeys;
+use super::expiry::PASSED_MAX;
 use super::floors::Floor;
 use super::update::{End, Keep, KeyUpdate, Life, Ttl};
-use super::view::{Gaps, KeyView, floor, latest};
+use super::view::{Gaps, KeyTime, KeyView, floor, latest};
 
 /// The births and floors of up to this many regions never have equal timestamps.
 const REGIONS_APART: u32 = 256;
 
+/// What ends of a key before an update writes it.
+#[derive(Clone, Copy)]
+pub(in crate::state) struct Ending {
+    /// The floor rises to at least this.
+    floor: Timestamp,
+    keep: Keep,
+    time: KeyTime,
+}
+
+impl KeyUpdate {
+    pub(in crate::state) fn ending(&self, floor: Timestamp) -> Ending {
+        Ending {
+            floor,
+            keep: self.keep,
+            time: self.time,
+        }
+    }
+}
+
 impl RedisKeys<'_> {
+    /// Applies an update whose first `dependent` elements were written only because they existed.
     pub(in crate::state) fn update_key(
         &mut self,
         update: &KeyUpdate,
         life: Life,
+        dependent: usize,
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
@@ -38,6 +60,9 @@ impl RedisKeys<'_> {
         let has_deadline = matches!(update.ttl, Ttl::Same | Ttl::Until(_));
         let is_birth = is_set || has_value && life.is_cache && !has_deadline;
         let inherited = if is_birth { None } else { life.birth };
+
+        let has_updates = self.has_between_regions(Feature::Updates, life);
+        change.deletes_updates = has_updates && life.end == End::Deleted;
 
         let view = self.begin_update(update, life, inherited, change, store)?;
         let mut birth = inherited.map(|seen| seen.max(view.lowest_mark()));
@@ -64,15 +89,36 @@ impl RedisKeys<'_> {
             .put
             .len()
             .saturating_sub(update.intent.blind);
-        let kind_of = |index| {
-            if index < first_blind {
-                kind
-            } else {
-                WriteKind::Blind
+        let finds_key = has_updates && life.birth.is_some() && life.end == End::None;
+        let keeps_expiring = has_deadline && view.deadline().is_some();
+        let kind_of = |index, element: &Element| {
+            if index >= first_blind {
+                return (WriteKind::Blind, false);
             }
+
+            // Only `LSET` overwrites an item.
+            let is_edit = kind != WriteKind::Plain || matches!(element, Element::Item(_));
+            let is_update = index < dependent || is_edit || keeps_expiring;
+            (kind, finds_key && is_update && element.can_be_updated())
         };
+
+        if self.may_be_renewed(&view, life) {
+            self.reset_overwritten_sums(&update.elements, &view, change, store)?;
+        }
         self.update_field_deadlines(update, change, store)?;
         self.change_elements(&update.elements, kind_of, change, store)
+    }
+
+    /// Whether the partition has a feature that only concurrent writes of other regions need.
+    fn has_between_regions(&self, feature: Feature, life: Life) -> bool {
+        feature.is_in(self.data.state().cluster_version) && !life.is_single_region
+    }
+
+    /// Whether a key has expired here, and keeps its elements in case another region has renewed it in time.
+    pub(super) fn may_be_renewed(&self, view: &KeyView, life: Life) -> bool {
+        self.has_between_regions(Feature::LateRenewals, life)
+            && !life.is_cache
+            && view.passed_deadlines() > 0
     }
 
     /// Ends what the update does not keep of the old key. Returns the view of the rest.
@@ -86,6 +132,10 @@ impl RedisKeys<'_> {
     ) -> Result<KeyView, StoreError> {
         let view = self.open_update(update, life, inherited, change, store)?;
 
+        if self.may_be_renewed(&view, life) {
+            return self.end_renewable_key(view, update, life, change, store);
+        }
+
         // When a cache removes a part of an expired key, no late renewal may bring the rest back. An eviction has a floor of its own.
         let is_only_evicted = matches!(life.end, End::Evicted(_)) && life.birth.is_some();
         let removes_expired = view.has_passed() || update.keep != Keep::All;
@@ -94,7 +144,49 @@ impl RedisKeys<'_> {
             floor = view.expired_below();
         }
 
-        self.end_key(view, floor, update, life, change, store)
+        self.end_key(view, update.ending(floor), life, change, store)
+    }
+
+    /// Like [`Self::end_key`], for a key that [may be renewed](Self::may_be_renewed). Its expired elements are left to the sweep, which
+    /// waits for the other regions, unless the update deletes or replaces the key.
+    fn end_renewable_key(
+        &mut self,
+        view: KeyView,
+        update: &KeyUpdate,
+        life: Life,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<KeyView, StoreError> {
+        // The expiry forgets all but a few deadlines. If a key is made anew again and again, none of them stays until the sweep is due.
+        let awaits_sweep = view.passed_deadlines() <= PASSED_MAX;
+        if let Keep::Only(kept) = update.keep
+            && awaits_sweep
+            && life.end == End::None
+            && !update.has_value()
+            && !view.stores_type_beside(kept, store)?
+        {
+            // No tombstone tells the readers of the change feed that the old elements are gone. They get a string as a whole anyway.
+            if view.has_passed() && kept != KeyType::String {
+                let whole = RecordKey::whole(change.key.clone());
+                change.changed_keys.push(whole);
+            }
+            return Ok(view);
+        }
+
+        // A `DEL` that has found no key must still remove what earlier writes have left. And a new key has nothing to keep, which spares
+        // the search for it.
+        let is_new = life.birth.is_none() && view.has_passed() && update.keep != Keep::All;
+        let keep = if life.end == End::Deleted || is_new {
+            Keep::Nothing
+        } else {
+            update.keep
+        };
+
+        let ending = Ending {
+            keep,
+            ..update.ending(Timestamp::ZERO)
+        };
+        self.end_key(view, ending, life, change, store)
     }
 
     /// Settles the timestamp of an update, and reads as much of the floor and the expiry as it needs.
@@ -132,7 +224,11 @@ impl RedisKeys<'_> {
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
         let key_type = update.key_type();
-        change.splits_sums = life.is_cache;
+        change.keeps_births =
+            self.has_between_regions(Feature::CounterBirths, life) && !life.is_cache;
+        change.splits_sums = life.is_cache || change.keeps_births;
+        change.lowest_mark = view.lowest_mark();
+
         change.mark = match (birth, key_type, view.time_to_live(), update.ttl) {
             (Some(birth), Some(key_type), ..) if life.is_cache => {
                 birth.max(view.birth_of(key_type, store)?)
@@ -160,12 +256,15 @@ impl RedisKeys<'_> {
         Ok(())
     }
 
-    /// Raises the floor to at least `floor`, and removes what the update does not keep. Returns the view afterwards.
+    /// Raises the floor, and removes what is not kept. Returns the view afterwards.
     pub(in crate::state) fn end_key(
         &mut self,
         view: KeyView,
-        mut floor: Timestamp,
-        update: &KeyUpdate,
+        Ending {
+            mut floor,
+            keep,
+            time,
+        }: Ending,
         life: Life,
         change: &mut Change<'_>,
         store: &mut impl Store,
@@ -182,7 +281,7 @@ impl RedisKeys<'_> {
         if floor > Timestamp::ZERO && !life.is_single_region {
             self.raise_floor(Floor::sparing_blind(floor), change, store)?;
         }
-        match update.keep {
+        match keep {
             Keep::All if life.end == End::None => return Ok(view),
             Keep::All => {}
             // A cache keeps the other types, because removing them might leave part of their creation behind.
@@ -215,7 +314,7 @@ impl RedisKeys<'_> {
             return Ok(view);
         }
         // A value that is gone no longer cancels the expiry.
-        KeyView::open(self.partition.records(), change.key, update.time, store)
+        KeyView::open(self.partition.records(), change.key, time, store)
     }
 
     /// Deletes all earlier values, including those that have not arrived yet.

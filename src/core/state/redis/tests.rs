@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use crate::model::record::{Record, Siblings, Version, WriteKind, has_value, has_versions};
 use crate::state::{ExpireIf, Intent, Keep, KeyChange, KeyTime, KeyUpdate, Life, Ttl};
-use crate::{Dot, Timestamp, Wall, WriteOp};
+use crate::{Dot, Provenance, Timestamp, TrimRange, Wall, WriteOp};
 
 use super::deadlines::DeadlineChange;
 
@@ -27,6 +27,7 @@ fn version(kind: WriteKind, birth: Timestamp) -> Version {
         kind,
         condition: None,
         supersedes: false,
+        provenance: None,
     }
 }
 
@@ -52,6 +53,43 @@ fn a_blind_addition_keeps_its_form() {
 }
 
 #[test]
+fn an_update_keeps_its_forms() {
+    let earlier = (Timestamp::at(Wall(4)), Dot::NONE);
+    let shown = Version {
+        provenance: Some(Box::new(Provenance::Created(earlier))),
+        ..version(WriteKind::Plain, Timestamp::ZERO)
+    };
+    let bytes = [14, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 7, 0, 4, 0, 0, 0, 0, 0];
+    check(&Record::Latest(shown.clone()), &bytes);
+    assert_eq!(has_value(&bytes), Some(true));
+
+    let hidden_edit = Version {
+        value: None,
+        provenance: Some(Box::new(Provenance::Deleted(earlier, shown.value.clone()))),
+        ..version(WriteKind::Edit(Timestamp::ZERO), Timestamp::at(Wall(5)))
+    };
+    let bytes = [
+        14, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1, 4, 0, 0, 0, 0, 1, 1, 7, 1, 5, 0, 0, 0,
+    ];
+    check(&Record::Latest(hidden_edit), &bytes);
+    assert_eq!(has_value(&bytes), Some(false));
+
+    let mut siblings = Siblings::default();
+    siblings.add(shown);
+    siblings.deleted.add(Dot {
+        number: 2,
+        ..Dot::NONE
+    });
+    let bytes = [
+        15, 1, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 7, 0, 1, 0, 0, 0, 1, 0, 4, 0, 0, 0, 0, 1, 0, 0, 2,
+    ];
+    check(&Record::Siblings(siblings), &bytes);
+    assert_eq!(has_versions(&bytes), Some(true));
+
+    check(&TrimRange::Updates, &[7]);
+}
+
+#[test]
 fn a_deadline_and_its_update_keep_their_forms() {
     let deadline = DeadlineChange {
         millis: Some(100),
@@ -70,8 +108,15 @@ fn a_deadline_and_its_update_keep_their_forms() {
             expire_if: ExpireIf::Shorter,
             blind: 6,
             swept_until: Wall(8),
+            dependent: 0,
         },
     };
+    check(
+        &WriteOp::DependentUpdate(Box::new(update.clone()), Life::default(), 3),
+        &[
+            16, 0, 0, 0, 3, 100, 0, 0, 0, 0, 0, 1, 4, 6, 8, 0, 0, 0, 0, 0, 3,
+        ],
+    );
     check(
         &WriteOp::CausalUpdate(Box::new(update), Life::default()),
         &[

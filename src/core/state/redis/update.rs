@@ -10,6 +10,7 @@ use crate::model::element::KeyType;
 use crate::model::record::{Expired, Record, Version};
 use crate::model::store::{Store, StoreError};
 use crate::state::change::Change;
+use crate::state::feed::register_and_counter;
 use crate::state::migrate::Rule;
 use crate::state::read::read_record;
 use crate::state::scan_records;
@@ -53,6 +54,10 @@ pub struct Intent {
     pub blind: usize,
     /// The last deadline that [`Ttl::Swept`] removes.
     pub swept_until: Wall,
+    /// How many of the first elements in [`KeyChange::put`] were written only because they existed, as by `XX`. The write carries this beside
+    /// the update.
+    #[serde(skip)]
+    pub dependent: usize,
 }
 
 /// The form of an update with the fields that earlier cluster versions lack.
@@ -135,10 +140,16 @@ pub enum End {
 
 impl Write {
     /// The write that applies an update to a Redis key.
-    pub fn update(key: Bytes, update: KeyUpdate, life: Life) -> Self {
+    pub fn update(key: Bytes, mut update: KeyUpdate, life: Life) -> Self {
+        let after = Timestamp::at(update.time.now);
+        let op = match std::mem::take(&mut update.intent.dependent) {
+            0 => WriteOp::CausalUpdate(Box::new(update), life),
+            dependent => WriteOp::DependentUpdate(Box::new(update), life, dependent),
+        };
+
         Self {
-            after: Timestamp::at(update.time.now),
-            ..Self::new(key, WriteOp::CausalUpdate(Box::new(update), life))
+            after,
+            ..Self::new(key, op)
         }
     }
 }
@@ -275,6 +286,25 @@ impl RedisKeys<'_> {
             .put_clear(collection, observed(upto), sums, change, store)
     }
 
+    /// Resets the expired sums of the fields and scores that a change sets. Its writer has not seen them, and a renewal would add them to
+    /// the new value.
+    pub(super) fn reset_overwritten_sums(
+        &mut self,
+        elements: &KeyChange,
+        view: &KeyView,
+        change: &mut Change<'_>,
+        store: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        for (element, _) in &elements.put {
+            if let Some((register, counter)) = register_and_counter(element)
+                && register == *element
+            {
+                self.remove_hidden(counter, Some(view), change, store)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the versions or sums of an element that a view hides. Without a view, all of them.
     fn remove_hidden(
         &mut self,
@@ -289,7 +319,16 @@ impl RedisKeys<'_> {
         if let Some(Record::Siblings(siblings)) = &mut record {
             let is_removed = |version: &Version| view.is_none_or(|view| view.hides(version));
             is_changed = siblings.versions.iter().any(is_removed);
-            siblings.remove_if(is_removed, change.dot);
+
+            if is_changed
+                && view.is_none()
+                && change.deletes_updates
+                && key.element.can_be_updated()
+            {
+                siblings.delete(change.dot);
+            } else {
+                siblings.remove_if(is_removed, change.dot);
+            }
         } else if let Some(Record::Counter(sums)) = &mut record {
             for sum in sums
                 .iter_mut()

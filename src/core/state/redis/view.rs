@@ -147,6 +147,8 @@ pub struct KeyView {
     floor: Floor,
     /// See [`Lifetimes::ended`].
     ended: Timestamp,
+    /// The number of lifetimes whose deadlines have passed. An expiry of cluster version 8 has none.
+    passed_deadlines: usize,
     /// If the string was edited: the last birth before that. The edit has replaced the value of that key, so it belongs to it.
     birth_before_edit: Timestamp,
     expiry: Option<Expiry>,
@@ -255,6 +257,7 @@ impl KeyView {
             now: Wall(0),
             floor: Floor::default(),
             ended: Timestamp::ZERO,
+            passed_deadlines: 0,
             birth_before_edit: Timestamp::ZERO,
             expiry: None,
             has_stored_expiry: false,
@@ -332,6 +335,8 @@ impl KeyView {
                 has_passed: time.has_passed(wall(millis), last.set_at),
             });
         }
+        self.passed_deadlines =
+            lifetimes.0.len().saturating_sub(1) + usize::from(self.has_passed());
 
         if let Some(edit) = value.filter(|it| matches!(it.kind, WriteKind::Edit(_))) {
             let births = siblings.versions.iter().map(Version::mark);
@@ -581,6 +586,10 @@ impl KeyView {
     /// Whether the key has a deadline that has passed.
     pub fn has_passed(&self) -> bool {
         self.expiry.is_some_and(|expiry| expiry.has_passed)
+    }
+
+    pub(in crate::state) fn passed_deadlines(&self) -> usize {
+        self.passed_deadlines
     }
 
     /// Whether the store has a deadline for the key: ahead, passed or cancelled.
@@ -870,11 +879,33 @@ impl KeyView {
         key_type: KeyType,
         store: &(impl Read + ?Sized),
     ) -> Result<bool, StoreError> {
+        self.has_element_before(key_type, |_, it| it.value.is_some(), store)
+    }
+
+    /// Whether the key has an element of another type, even an expired one. Reads no record of this type.
+    pub(in crate::state) fn stores_type_beside(
+        &self,
+        key_type: KeyType,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
+        let is_other = |of, _| of != key_type;
+
+        Ok(self.has_element_before(key_type, is_other, store)?
+            || self.has_element_after(Some(key_type), is_other, store)?)
+    }
+
+    /// Whether any element of a type that wins over this one matches `is_wanted`.
+    fn has_element_before(
+        &self,
+        key_type: KeyType,
+        is_wanted: impl Fn(KeyType, VisibleElement) -> bool,
+        store: &(impl Read + ?Sized),
+    ) -> Result<bool, StoreError> {
         let span = self.span().before(&self.name(first_element(key_type)));
         let mut is_found = false;
         if !span.is_empty() {
-            self.records_in(&span, Clears::default(), store, |_, _, content| {
-                is_found = content.value.is_some();
+            self.records_in(&span, Clears::default(), store, |of, _, content| {
+                is_found = is_wanted(of, content);
                 continue_if(!is_found)
             })?;
         }

@@ -138,12 +138,18 @@ fn hsetex(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     }
 
     let hash = db.write_named::<Hash>(key, &names)?;
+    let unchanged = Vec::from_iter(names.iter().filter(|it| !hash.is_changed(it)));
     for (name, value) in fields.pairs() {
         if options.ttl.is_some() {
             hash.set_keeping_deadline(name, value.clone());
         } else {
             hash.set(name, value.clone());
         }
+    }
+    if options.must_exist == Some(true) {
+        db.note_dependent(key, unchanged);
+    } else {
+        db.note_independent(key, &names);
     }
     db.emit(Class::Hash, "hset", key);
 

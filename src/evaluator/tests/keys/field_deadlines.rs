@@ -223,7 +223,17 @@ fn watch_notices_the_expiry_of_a_field_that_was_never_read() {
 
 #[test]
 fn the_stored_and_sent_forms_stay() {
-    let region = region_with("HSETEX k EX 10 FIELDS 1 f x");
+    let level_9 = include_str!("../../../../tests/fixtures/level-9-field-deadlines.txt");
+    let level_12 = include_str!("../../../../tests/fixtures/level-12-field-deadlines.txt");
+
+    assert_eq!(forms_at(11), level_9.trim_end());
+    assert_eq!(forms_at(12), level_12.trim_end());
+}
+
+fn forms_at(cluster_version: u16) -> String {
+    let mut region = Regions::with_version(cluster_version).a;
+    region.run(NOW, "HSETEX k EX 10 FIELDS 1 f x");
+
     let at = Wall(NOW);
     let changes = [
         FieldTtlChange::Keep,
@@ -242,8 +252,5 @@ fn the_stored_and_sent_forms_stay() {
         changes.map(FieldTtlChange::encode),
         in_feed,
     );
-    let bytes = codec::encode(0, &forms);
-    let hex = data_encoding::HEXLOWER.encode(&bytes);
-    let golden = include_str!("../../../../tests/fixtures/level-9-field-deadlines.txt");
-    assert_eq!(hex, golden.trim_end());
+    data_encoding::HEXLOWER.encode(&codec::encode(0, &forms))
 }

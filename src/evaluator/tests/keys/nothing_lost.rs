@@ -12,7 +12,8 @@ const READ: &str = "XREADGROUP GROUP g c STREAMS k >";
 
 /// Runs events, between which `;` stands: with the usual sizes, with tiny ones, and with a restart before each command.
 ///
-/// `a: COMMAND → reply` runs in one region, `all:` in both and in a restored backup. `sync` exchanges changes, `wait` lets 10 s pass.
+/// `a: COMMAND → reply` runs in one region, `all:` in both and in a restored backup. `sync` exchanges changes, `settle` also deletes
+/// what their clears hide, and `wait` lets 10 s pass.
 #[track_caller]
 pub(crate) fn check(events: &str) {
     for (sizes, restarts) in [
@@ -30,6 +31,7 @@ pub(crate) fn check(events: &str) {
             let Some((name, rest)) = event.split_once(": ") else {
                 match event {
                     "sync" => regions.exchange(),
+                    "settle" => regions.settle(),
                     "wait" => regions.now += 10_000_000,
                     _ => panic!("{event}"),
                 }

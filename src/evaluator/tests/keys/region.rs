@@ -678,6 +678,16 @@ impl Regions {
         }
     }
 
+    /// Like [`Self::exchange`], for regions that store different versions below a clear until they have swept them.
+    pub(crate) fn settle(&mut self) {
+        self.a.merge(&self.b);
+        self.b.merge(&self.a);
+
+        self.a.sweep_cleared();
+        self.b.sweep_cleared();
+        self.exchange();
+    }
+
     pub(crate) fn exchange(&mut self) {
         self.a.merge(&self.b);
         self.b.merge(&self.a);

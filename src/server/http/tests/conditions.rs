@@ -135,6 +135,7 @@ fn lost(number: u64, value: Option<&'static str>) -> (Bytes, Conflict) {
             birth: Timestamp::ZERO,
             kind: sterna_core::WriteKind::Plain,
             supersedes: false,
+            provenance: None,
             condition: None,
             timestamp,
             dot,

@@ -26,6 +26,8 @@ pub(crate) struct Operation {
     /// Whether it writes a value, and whether that expires.
     pub(crate) has_value: bool,
     pub(crate) expires: bool,
+    /// Whether it has found a value, and would not have been written without one, or has kept it expiring.
+    pub(crate) is_update: bool,
     pub(crate) adds: i64,
     /// Earlier operations whose effect it removed.
     pub(crate) replaces: BTreeSet<usize>,
@@ -82,8 +84,14 @@ impl History {
                 let last = self
                     .of(key, applied)
                     .max_by_key(|(_, operation)| (operation.timestamp, operation.dot));
+                let exists = self
+                    .of(key, applied)
+                    .filter(|(_, operation)| !operation.is_update)
+                    .max_by_key(|(_, operation)| (operation.timestamp, operation.dot))
+                    .is_some_and(|(_, operation)| operation.has_value);
+
                 let expected: BTreeSet<usize> = last
-                    .filter(|(_, last)| last.has_value && !last.expires)
+                    .filter(|(_, last)| exists && last.has_value && !last.expires)
                     .map(|(number, _)| number)
                     .into_iter()
                     .collect();

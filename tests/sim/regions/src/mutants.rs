@@ -251,8 +251,26 @@ const RULES: &[Rule] = &[
         "0",
     ),
     rule(
+        "7: a DEL hides the updates of a string",
+        "core/model/provenance.rs",
+        "update.provenance.is_some()",
+        "false",
+    ),
+    rule(
+        "7: a DEL removes the updates of an element",
+        "core/model/record/mod.rs",
+        "self.deleted.join(&seen)",
+        "()",
+    ),
+    rule(
+        "7: so does the clear of a large key",
+        "core/model/clear.rs",
+        "trim.observed.covers(it)",
+        "false",
+    ),
+    rule(
         "a version supersedes the earlier ones of its origin",
-        "core/model/record.rs",
+        "core/model/record/mod.rs",
         "self.versions.iter().any(supersedes)",
         "false",
     ),

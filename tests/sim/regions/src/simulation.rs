@@ -7,9 +7,9 @@ use fastrand::Rng;
 use sterna_core::replicate::Settings;
 use sterna_core::state::{counter, element, value};
 use sterna_core::{
-    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Command, Deletion, Dot, Element, IdempotencyKey,
-    KeyChange, Memory, PartitionId, Record, RecordKey, RegionId, Reply, Wall, Write, WriteOp,
-    Written,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Command, Condition, Deletion, Dot, Element, Feature,
+    IdempotencyKey, KeyChange, Memory, PartitionId, Record, RecordKey, RegionId, Reply, Wall,
+    Write, WriteOp, Written,
 };
 
 use crate::history::{History, Kind, Operation};
@@ -204,9 +204,15 @@ impl Simulation {
         let visible = self.visible(id, key, kind)?;
         let clock = self.network.clock(id)?;
         let region = self.network.region(id)?;
-        let context = value(KEYSPACE, &name, Wall(clock.micros), &region.store)
-            .map_err(|error| error.to_string())?
-            .context;
+        let found = value(KEYSPACE, &name, Wall(clock.micros), &region.store)
+            .map_err(|error| error.to_string())?;
+        let context = found.context;
+
+        let updated = found.live.first().filter(|_| kind == Kind::Latest);
+        let etag = updated.and(found.etag).filter(|_| choice == 3);
+        let keeps_expiring = updated.is_some_and(|it| it.expires.and(expires).is_some());
+        let has_updates = Feature::Updates.is_in(region.machine.state().cluster_version);
+
         let old_context = choice == 2;
         let is_delete = choice == 0;
         let member = Bytes::from_static(b"member");
@@ -267,6 +273,7 @@ impl Simulation {
         let expires = expires.filter(|_| may_expire && !is_delete);
         let write = Write {
             expires,
+            condition: etag.map(Condition::Matches),
             idempotency: (kind == Kind::Counter && !is_delete).then_some(idempotency),
             ..Write::new(name, op)
         };
@@ -297,6 +304,7 @@ impl Simulation {
                 dot: *dot,
                 has_value: !is_delete,
                 expires: expires.is_some(),
+                is_update: has_updates && (etag.is_some() || keeps_expiring),
                 adds: if is_delete { 0 } else { delta },
                 replaces,
             });

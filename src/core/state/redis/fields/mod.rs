@@ -31,12 +31,16 @@ struct FieldDeadline {
     chosen: (Timestamp, Dot),
     /// The changes that the writer knew, including its own.
     seen: VersionVector,
-    /// The value that the writer saw, if there were several.
+    /// The value that the writer saw, if there were several. Only needed without `shows_latest`.
     shown: Option<Dot>,
+    /// Whether the latest value wins; see [`Feature::LatestFieldValues`](crate::Feature::LatestFieldValues). The format byte tells that.
+    #[serde(skip)]
+    shows_latest: bool,
 }
 
 impl FieldDeadline {
-    const FORMAT: u8 = 1;
+    const SHOWS_LONGEST: u8 = 1;
+    const SHOWS_LATEST: u8 = 2;
 
     /// The deadlines in a record.
     fn all_of(record: Option<&Record>) -> Result<Vec<Self>, StoreError> {
@@ -44,13 +48,29 @@ impl FieldDeadline {
             return Ok(Vec::new());
         };
         let values = siblings.versions.iter().filter_map(|it| it.value.as_ref());
-        values
-            .map(|value| codec::decode_stored(Self::FORMAT, value).map_err(unreadable_deadline))
-            .collect()
+        values.map(|value| Self::decode(value)).collect()
+    }
+
+    fn format(shows_latest: bool) -> u8 {
+        if shows_latest {
+            Self::SHOWS_LATEST
+        } else {
+            Self::SHOWS_LONGEST
+        }
+    }
+
+    fn decode(value: &[u8]) -> Result<Self, StoreError> {
+        let shows_latest = value.first() == Some(&Self::SHOWS_LATEST);
+        let deadline = codec::decode_stored(Self::format(shows_latest), value);
+
+        Ok(Self {
+            shows_latest,
+            ..deadline.map_err(unreadable_deadline)?
+        })
     }
 
     fn encode(&self) -> Bytes {
-        codec::encode(Self::FORMAT, self).into()
+        codec::encode(Self::format(self.shows_latest), self).into()
     }
 
     /// When the sweep looks at the field. `HPERSIST` and a fresh start are needed only until all regions have them.
@@ -94,7 +114,7 @@ struct StoredField {
 impl StoredField {
     /// A field lives as long as any of its writes. `None` if it has none.
     fn ends_at(&self) -> Option<Wall> {
-        let values = self.values.iter().map(|value| self.end_of_value(value));
+        let values = self.rivals().map(|value| self.end_of_value(value));
         let sums = self.sums.iter().map(|sum| self.end_of_sum(sum));
         values.chain(sums).max()
     }
@@ -108,9 +128,19 @@ impl StoredField {
         births.max().unwrap_or(Wall(0))
     }
 
-    /// Clients see the value that lives longest, so that no other one appears at a deadline.
+    /// The values that may be shown: only the latest, unless all deadlines are of cluster version 11.
+    fn rivals(&self) -> impl Iterator<Item = &Version> {
+        let shows_latest = self.deadlines.iter().any(|it| it.shows_latest);
+        let ranks = self.values.iter().map(Version::rank);
+        let lowest = ranks.max().filter(|_| shows_latest);
+
+        let values = self.values.iter();
+        values.filter(move |it| Some(it.rank()) >= lowest)
+    }
+
+    /// Of the rivals, clients see the one that lives longest, so that no other one appears at a deadline.
     fn shown(&self) -> Option<&Version> {
-        let longest = self.values.iter().max_by_key(|value| {
+        let longest = self.rivals().max_by_key(|value| {
             let was_shown = self.deadlines.iter().any(|it| it.shown == Some(value.dot));
             (self.end_of_value(value), was_shown, value.rank())
         });

@@ -13,7 +13,7 @@ use crate::state::read::clear_of;
 use crate::state::redis::RedisKeys;
 use crate::state::redis::deadlines::unreadable_deadline;
 use crate::state::{KeyTime, KeyUpdate, KeyView, read_record};
-use crate::{Collection, Dot, Element, KeyChange, Wall};
+use crate::{Collection, Dot, Element, Feature, KeyChange, Wall};
 
 use super::{FieldDeadline, NEVER, StoredField};
 
@@ -90,6 +90,7 @@ impl RedisKeys<'_> {
     ) -> Result<(), StoreError> {
         let (keyspace, key) = (self.partition.records(), change.key);
         let now = update.time.now;
+        let shows_latest = Feature::LatestFieldValues.is_in(self.data.state().cluster_version);
 
         let writes = FieldWrite::all_of(&update.elements).map_err(unreadable_deadline)?;
         let were_cleared = !writes.is_empty()
@@ -130,12 +131,20 @@ impl RedisKeys<'_> {
             if let Some(deadline) = &mut deadline {
                 // The records no longer name the deadlines that were removed.
                 deadline.seen.join(&self.data.state().coverage.applied);
+                deadline.shows_latest = shows_latest;
+                deadline.shown.take_if(|_| shows_latest);
             }
 
             // The new deadline would give hidden writes a new life.
             if !field.deadlines.is_empty() {
                 let has_time = deadline.as_ref().is_some_and(|it| it.at.is_some());
-                self.remove_values(name, &field.lost_values(has_time, now), change, store)?;
+                let lost = if shows_latest {
+                    field.unshown_values().map(|it| it.dot).collect()
+                } else {
+                    field.lost_values(has_time, now)
+                };
+
+                self.remove_values(name, &lost, change, store)?;
                 self.reset_hidden_sums(name, &field, change, store)?;
             }
 
@@ -230,15 +239,21 @@ impl StoredField {
             chosen,
             seen,
             shown: shown.map(|value| value.dot),
+            shows_latest: false,
         })
     }
 
-    /// The unshown values that have expired. Unless the next deadline has a time, also those that would cease to expire, or be shown.
+    fn unshown_values(&self) -> impl Iterator<Item = &Version> {
+        let shown = self.shown().map(Version::rank);
+        let values = self.values.iter();
+        values.filter(move |it| Some(it.rank()) != shown)
+    }
+
+    /// At cluster version 11: the unshown values that have expired. Unless the next deadline has a time, also those that would cease to expire, or be shown.
     fn lost_values(&self, has_time: bool, now: Wall) -> Vec<Dot> {
         let shown = self.shown().map(Version::rank);
-        let unshown = self.values.iter().filter(|it| Some(it.rank()) != shown);
 
-        let lost = unshown.filter(|value| {
+        let lost = self.unshown_values().filter(|value| {
             let end = self.end_of_value(value);
             if has_time {
                 end <= now.max(self.birth())

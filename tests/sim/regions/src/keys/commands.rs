@@ -35,6 +35,13 @@ const SCORES: [&str; 5] = [
     "ZINCRBY K N F;ZINCRBY K N F;ZINCRBY K N F, ZADD K 1 V 1 V 1 V 1 V 1 V 1 V 1 V 1 V;ZREM K F;DEL K",
     "HINCRBY K F N;HINCRBY K F N;HINCRBY K F N, HSET K MANY;HSET K F N;DEL K",
 ];
+/// Commands around updates. Creations are rare, so that most deletions have seen all of them. A run has one of these rows.
+const UPDATES: [&str; 4] = [
+    "SET K V NX PX T;SET K V XX;SET K V XX PX T;SET K V XX KEEPTTL;SET K V PX T",
+    "HSET K F V, PEXPIRE K T;HSET K f V;HSET K f V;HSET K F V, HSET K MANY, PEXPIRE K T",
+    "ZADD K N F;ZADD K XX N F;ZADD K XX N F;ZADD K XX N F;ZADD K N F 1 V 1 V 1 V 1 V 1 V 1 V 1 V 1 V",
+    "RPUSH K V;RPUSH K MANY;LSET K I V;LSET K I V;LSET K I V;LSET K I V",
+];
 /// Commands for keys of any type.
 const GENERAL: &str = "DEL K;DEL K;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T;PEXPIRE K T NX;PEXPIRE K T GT;PEXPIRE K T LT;PERSIST K;RENAME K L;COPY K L REPLACE";
 /// Two commands that come together, between which `,` stands.
@@ -92,6 +99,15 @@ impl Commands {
         self.forms = rng.choose_multiple(self.forms.drain(..), 1);
         self.forms
             .extend(rng.choice(SCORES).unwrap_or_default().split(';'));
+        self.keys = 1;
+    }
+
+    /// Makes most commands those of a row of [`UPDATES`], or deletions, on one key.
+    pub(super) fn for_updates(&mut self, rng: &mut Rng) {
+        self.forms = rng.choose_multiple(self.forms.drain(..), 1);
+        self.forms.push("DEL K");
+        self.forms
+            .extend(rng.choice(UPDATES).unwrap_or_default().split(';'));
         self.keys = 1;
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Change {
     /// Also those of which it had some records.
     pub(super) arrived: VersionVector,
     pub(super) commands: Vec<Seen>,
+    /// Whether its region was past cluster version 11.
+    pub(super) has_present_rules: bool,
     /// [`History::add`] finds it.
     pub(super) born: Born,
 }
@@ -198,7 +200,8 @@ impl History {
         self.changes.push(change);
     }
 
-    /// Notes the deadline of the first of these changes if it has passed. After a change with a condition or `KEEPTTL`, the next one may count.
+    /// Notes the deadline of the first of these changes if it has passed. After a change with a condition or `KEEPTTL`, or the creation
+    /// of a collection without a deadline, the next one may count.
     pub(super) fn note_passed(&mut self, latest_first: impl Iterator<Item = Dot>, now: u64) {
         for dot in latest_first {
             let Some(change) = self.changes.iter().find(|it| it.dot == dot) else {
@@ -212,7 +215,10 @@ impl History {
                     .max(deadline * 1000)
                     .max(change.timestamp.micros + 1);
             }
-            let may_keep = change.commands.iter().any(|seen| seen.has_word("KEEPTTL"));
+            let may_keep = change.commands.iter().any(|seen| {
+                let is_new = seen.before.key_type.is_none() && seen.after.key_type > Some(0);
+                seen.has_word("KEEPTTL") || is_new && change.last_deadline().is_none()
+            });
             if !change.has_conditional_deadline() && !may_keep {
                 return;
             }
@@ -248,7 +254,7 @@ impl History {
             .find(|element| self.is_gone(element) || self.has_expired(element, view))
         {
             Some(element) => Err(format!("K5: {element:?} is back in `{view}`")),
-            None => Ok(()),
+            None => self.check_updates(view),
         }
     }
 
@@ -300,6 +306,7 @@ impl History {
         let has_expired =
             self.passed > first.unwrap_or(change).now && !self.is_renewed(change, now);
         has_lost
+            || self.may_be_deleted_update(element, change)
             || was_hidden
             || has_expired
             || self.may_have_ended(change, seen, now)
@@ -373,6 +380,21 @@ impl History {
         })
     }
 
+    /// Whether a write may have left an expired element to the sweep, while another region has changed the time to live.
+    fn may_be_renewed(&self, element: &Item, later: &Change) -> bool {
+        let leaves_expired = later.commands.iter().all(|seen| {
+            let is_same_type = seen.after.key_type.is_none_or(|it| it == element.key_type);
+            // A key that is copied to itself stays as it is.
+            let deletes = seen.deletes() || seen.may_delete() && seen.before != seen.after;
+            is_same_type && !deletes && !seen.removed().contains(element)
+        });
+
+        let mut concurrent = self.changes.iter().filter(|it| !later.has_seen(it));
+        let is_renewal = |it: &Change| it.dot.origin != later.dot.origin && it.is_about_time();
+
+        later.has_present_rules && !self.is_cache && leaves_expired && concurrent.any(is_renewal)
+    }
+
     /// Whether each write of an element was followed by a write whose client had it, but no longer saw it.
     fn is_gone(&self, element: &Item) -> bool {
         let mut writes = self.writers(element);
@@ -392,6 +414,7 @@ impl History {
                     && (after.key_type != Some(element.key_type) || later.arrived != later.applied);
                 later.has_seen(write)
                     && !may_be_hidden
+                    && !self.may_be_renewed(element, later)
                     && !after.elements().contains(element)
                     && !may_be_covered
             })

@@ -47,6 +47,10 @@ impl Seen {
         self.command.iter().any(|it| it == word)
     }
 
+    pub(super) fn is_increment(&self) -> bool {
+        self.name().contains("INCR")
+    }
+
     /// Whether it replaces a string, and leaves its deadline alone.
     fn is_edit(&self) -> bool {
         self.has_word("KEEPTTL") && self.before.key_type == self.after.key_type
@@ -90,7 +94,7 @@ impl Change {
     }
 
     /// Whether it may have written the expiry.
-    fn is_about_time(&self) -> bool {
+    pub(super) fn is_about_time(&self) -> bool {
         let mut commands = self.commands.iter();
         self.sets_deadline() || commands.any(|seen| seen.before.deadline != seen.after.deadline)
     }
@@ -169,6 +173,13 @@ impl History {
             Born {
                 earliest: line,
                 latest,
+                line,
+            }
+        } else if change.has_present_rules && change.commands.iter().any(Seen::is_increment) {
+            // An increment keeps the birth of its counter, which may be new.
+            Born {
+                earliest: line,
+                latest: own,
                 line,
             }
         } else {
@@ -331,8 +342,8 @@ impl History {
     /// Whether a client has written the key after a deadline that ended this write, or only new keys have replaced its deadline.
     fn is_of_expired_key(&self, write: &Change, seen: &Seen, now: u64) -> bool {
         let mut born = write.born.latest;
-        if seen.name().contains("INCR") && !self.is_cache {
-            // The sum of a region cannot be split.
+        if seen.is_increment() && !self.is_cache && !write.has_present_rules {
+            // At cluster version 11, the sum of a region cannot be split.
             let sums = self.commands().filter(|(it, seen)| {
                 it.dot.origin == write.dot.origin && seen.name().contains("INCR")
             });

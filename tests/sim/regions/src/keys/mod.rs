@@ -12,6 +12,7 @@ mod old_entries;
 mod regions;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod view;
 
 use fastrand::Rng;
@@ -51,6 +52,8 @@ enum Workload {
     Ranges,
     /// Mostly conditional scores, or increments in a key that is deleted like a large one.
     Scores,
+    /// Mostly updates and deletions of one key.
+    Updates,
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
@@ -60,6 +63,9 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     }
     if seed % 3 == 1 {
         run_life(seed, Workload::Scores, output)?;
+    }
+    if seed % 3 == 2 {
+        run_life(seed, Workload::Updates, output)?;
     }
     if seed.is_multiple_of(4) {
         field_deadlines::run(seed, output)?;
@@ -112,6 +118,7 @@ fn run_life(seed: u64, workload: Workload, output: Output) -> SimResult {
         Workload::Mixed => {}
         Workload::Ranges => commands.for_ranges(&mut rng),
         Workload::Scores => commands.for_scores(&mut rng),
+        Workload::Updates => commands.for_updates(&mut rng),
     }
     if is_cache {
         commands.for_cache(are_unique);

@@ -42,7 +42,9 @@ pub(super) fn apply(
 
 /// `None` if that cluster version cannot express the write.
 fn old_form(write: Write, cluster_version: u16) -> Option<Write> {
-    let WriteOp::CausalUpdate(update, life) = write.op else {
+    let (WriteOp::CausalUpdate(update, life) | WriteOp::DependentUpdate(update, life, _)) =
+        write.op
+    else {
         return None;
     };
 

@@ -61,6 +61,7 @@ impl Leader {
 }
 
 struct Proposed {
+    cluster_version: u16,
     number: u64,
     /// When it was evaluated, by the time of the simulation.
     began: u64,
@@ -286,6 +287,7 @@ impl Regions {
             number,
             began,
             time,
+            cluster_version: state.cluster_version,
             rank: if has_own_ids { rank } else { RegionRank::ALONE },
             applied: state.coverage.applied.clone(),
             arrived: arrived(state),
@@ -427,6 +429,7 @@ impl Regions {
                     applied: round.applied.clone(),
                     arrived: round.arrived.clone(),
                     commands,
+                    has_present_rules: round.cluster_version > CLUSTER_VERSION_MIN,
                     born: Born::default(),
                 });
             }

@@ -109,10 +109,15 @@ fn check_seeds(seeds: &[u64]) {
     }
 }
 
-/// Also before `sterna upgrade finish`.
+/// Before `sterna upgrade finish`.
+#[track_caller]
+fn check_previous_version(events: &str, expected: &str) {
+    assert_eq!(run(CLUSTER_VERSION_MIN, events).as_deref(), Ok(expected));
+}
+
 #[track_caller]
 fn check_at_all_versions(events: &str, expected: &str) {
-    assert_eq!(run(CLUSTER_VERSION_MIN, events).as_deref(), Ok(expected));
+    check_previous_version(events, expected);
     check(events, expected);
 }
 
@@ -414,12 +419,13 @@ fn a_sweep_waits_for_a_slow_renewal() {
 }
 
 #[test]
-fn a_sum_keeps_its_greatest_mark() {
-    check(
-        "us: INCR k; sync; cut us eu; cut us ap; cut eu ap; eu: EXPIRE k 900; ap: PEXPIRE k 100; wait 200; us: INCRBY k 4; \
-         link us eu; sync 5; us: INCRBY k 16",
-        "string 21",
-    );
+fn increments_after_an_unknown_deadline_expire_with_their_counter() {
+    let events = "us: INCR k; sync; cut us eu; cut us ap; cut eu ap; eu: EXPIRE k 900; ap: PEXPIRE k 100; wait 200; us: INCRBY k 4; \
+        link us eu; sync 5; us: INCRBY k 16";
+
+    check(events, "none");
+    // There, a sum keeps its greatest mark.
+    check_previous_version(events, "string 21");
 }
 
 #[test]
@@ -431,7 +437,9 @@ fn no_write_is_lost_to_a_deadline_that_was_renewed_in_time() {
         "us: EXPIRE k 900; wait 11000; eu: HSET k cup x; us: HSET k book x",
         "ap: HSET k book x; us: EXPIRE k 900; wait 11000; eu: HSET k cup x, EXPIRE k 900; link eu ap; sync 5; backup eu",
     ] {
-        check(&format!("{start}; {events}"), "hash book x cup x, expires");
+        let events = format!("{start}; {events}");
+        check(&events, "hash book x cup x old x, expires");
+        check_previous_version(&events, "hash book x cup x, expires");
     }
 }
 
@@ -522,8 +530,13 @@ fn what_has_outlived_a_flush_takes_further_writes() {
         "allkeys; us: ZADD k 1 a; sync; us: FLUSHALL; eu: ZADD k 4 b; sync; eu: ZINCRBY k 16 b; sync 60; eu: ZINCRBY k 64 b",
         "zset b 84",
     );
+
+    let edit = "allkeys; us: SET k 1 EX 900; sync; us: FLUSHALL; eu: SET k 4 KEEPTTL; sync 60; eu: INCRBY k 16";
+    check_previous_version(edit, "string 20, expires");
+    check(edit, "string 16");
+    // An edit outlives only a flush that has not seen its string.
     check(
-        "allkeys; us: SET k 1 EX 900; sync; us: FLUSHALL; eu: SET k 4 KEEPTTL; sync 60; eu: INCRBY k 16",
+        &edit.replace("; sync;", ";").replace("us: SET", "eu: SET"),
         "string 20, expires",
     );
 }

@@ -4,13 +4,16 @@
 //! change that it has not seen. If only one region has a version, the [`Coverage`] of both tells whether the other one has
 //! deleted it, or never had it.
 
+mod form;
+
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Clear, Coverage, Dot, Element, Extra, Origin, ScoreCondition, Timestamp, VersionVector, Wall,
+    Clear, Coverage, Dot, Element, Extra, Origin, Provenance, ScoreCondition, Timestamp,
+    VersionVector, Wall,
 };
 
 pub(crate) use form::{has_value, has_versions};
@@ -44,6 +47,9 @@ pub struct Version {
     /// The condition with which a score was written.
     #[serde(skip)]
     pub condition: Option<ScoreCondition>,
+    /// `None` unless it is an update.
+    #[serde(skip)]
+    pub provenance: Option<Box<Provenance>>,
 }
 
 /// How a Redis client has written a [`Version`], as far as that matters to concurrent deadlines and deletions.
@@ -124,6 +130,9 @@ pub struct Siblings {
     pub versions: Vec<Version>,
     /// Versions of these changes that are not in `versions` were replaced or deleted, or have expired.
     pub removed: VersionVector,
+    /// The part of `removed` that went with the deletion of its whole Redis key. So do the [updates](Provenance) of these versions.
+    #[serde(skip)]
+    pub deleted: VersionVector,
 }
 
 impl Siblings {
@@ -167,6 +176,18 @@ impl Siblings {
             self.removed.add(version.dot);
             self.removed.add(by);
         }
+    }
+
+    /// Removes all versions by the change `by`, and the updates that other regions make of them meanwhile.
+    pub(crate) fn delete(&mut self, by: Dot) {
+        let mut seen = self.context();
+        for creation in self.versions.iter().filter_map(Version::created_by) {
+            seen.add(creation);
+        }
+
+        // This change may go on to create the element again, so it is not among the deleted ones.
+        self.deleted.join(&seen);
+        self.remove(&seen, by);
     }
 
     /// Adds a version.
@@ -215,9 +236,19 @@ impl Siblings {
             .filter(|version| !is_removed(version.dot, them, &self, us));
         let mut versions: Vec<Version> = ours.chain(theirs).cloned().collect();
         versions.sort_unstable_by_key(|version| version.dot);
+
         let mut removed = self.removed;
         removed.join(&other.removed);
-        Self { versions, removed }
+
+        let mut deleted = self.deleted;
+        deleted.join(&other.deleted);
+        versions.retain(|it| it.created_by().is_none_or(|dot| !deleted.covers(dot)));
+
+        Self {
+            versions,
+            removed,
+            deleted,
+        }
     }
 }
 
@@ -358,9 +389,9 @@ pub fn merge(
             match (ours, theirs) {
                 // Of two copies of an expired version, the one without its value wins; see `expired.rs`.
                 (Some(ours), Some(theirs)) => Some(match theirs.rank().cmp(&ours.rank()) {
-                    Ordering::Less => ours,
-                    Ordering::Equal if !theirs.has_no_value() => ours,
-                    Ordering::Equal | Ordering::Greater => theirs,
+                    Ordering::Less => ours.after_winning_over(&theirs),
+                    Ordering::Equal if !theirs.has_no_value() => ours.after_winning_over(&theirs),
+                    Ordering::Equal | Ordering::Greater => theirs.after_winning_over(&ours),
                 }),
                 (ours, theirs) => ours.or(theirs),
             }
@@ -401,7 +432,7 @@ impl Record {
     }
 
     fn has_no_value(&self) -> bool {
-        matches!(self, Self::Latest(version) if version.value.is_none())
+        matches!(self, Self::Latest(version) if version.stored_value().is_none())
     }
 
     /// The version that the record holds or removes, whether it removes it, and the change that wrote it. The greatest rank wins.
@@ -421,7 +452,7 @@ impl Record {
 
     /// Its approximate size, in bytes.
     pub fn size(&self) -> usize {
-        let of_version = |version: &Version| version.value.as_ref().map_or(0, Bytes::len) + 48;
+        let of_version = |version: &Version| version.stored_value().map_or(0, Bytes::len) + 48;
         match self {
             Self::Latest(version) => of_version(version),
             Self::Siblings(siblings) => {
@@ -449,7 +480,7 @@ impl Record {
             }
         };
 
-        for value in versions.iter_mut().filter_map(|it| it.value.as_mut()) {
+        for value in versions.iter_mut().flat_map(Version::stored_value_mut) {
             *value = Bytes::new();
         }
         Some(outline)
@@ -460,13 +491,17 @@ impl Record {
         let now = Wall(at.collected_at.micros);
         match self {
             Self::Latest(version) => {
-                let is_garbage = !version.is_live(now) && at.collected.covers(version.dot);
+                // Until all regions have the deletion that hides an update, one of them may make another update.
+                let mut changes = version.deleted_by().into_iter().chain([version.dot]);
+                let is_garbage =
+                    !version.is_live(now) && changes.all(|dot| at.collected.covers(dot));
                 (!is_garbage).then_some(Self::Latest(version))
             }
             Self::Siblings(mut siblings) => {
                 siblings.remove_expired(now);
                 if at.collected.includes(&siblings.removed) {
                     siblings.removed = VersionVector::default();
+                    siblings.deleted = VersionVector::default();
                 }
                 siblings.into_record()
             }
@@ -495,10 +530,10 @@ impl Record {
     #[must_use]
     pub(crate) fn without_expired(self, now: Wall) -> Self {
         match self {
-            Self::Latest(version) if !version.is_live(now) => Self::Latest(Version {
-                value: None,
-                ..version
-            }),
+            Self::Latest(mut version) if version.expires.is_some_and(|at| at <= now) => {
+                *version.stored_value_mut() = None;
+                Self::Latest(version)
+            }
             Self::Siblings(mut siblings) => {
                 siblings.remove_expired(now);
                 Self::Siblings(siblings)
@@ -549,8 +584,8 @@ impl Record {
                 siblings.removed.add(version.dot);
             }
         }
-        // The clear also hides the versions that were removed before.
-        if clear.all.upto.includes(&siblings.removed) {
+        // The clear also hides the versions that were removed before, but perhaps not their updates.
+        if clear.all.upto.includes(&siblings.removed) && siblings.deleted.is_empty() {
             siblings.removed = VersionVector::default();
         }
         siblings.into_record()
@@ -579,7 +614,7 @@ impl Record {
         is_within
     }
 
-    /// Visits the changes that the record names: those that wrote it, and those that it removes.
+    /// Visits the changes that the record names: those that wrote it, those that it removes, and that of its provenance.
     pub(crate) fn for_each_change(&self, mut visit: impl FnMut(Dot)) {
         self.for_each_version(|_, dot| visit(dot));
 
@@ -593,7 +628,12 @@ impl Record {
                 .observed()
                 .flat_map(|it| it.upto.iter())
                 .for_each(visit),
-            Self::Latest(_) | Self::Conflict(_) | Self::Expired(_) => {}
+            // A merge may have taken the provenance from a change that has left no other trace.
+            Self::Latest(version) => {
+                let provenance = version.created_by().or(version.deleted_by());
+                provenance.into_iter().for_each(visit);
+            }
+            Self::Conflict(_) | Self::Expired(_) => {}
         }
     }
 
@@ -625,173 +665,6 @@ impl Record {
             Self::Clear(clear) => version(Timestamp::ZERO, clear.dot),
             Self::Conflict(conflict) => version(conflict.loser.timestamp, conflict.dot),
             Self::Expired(expired) => version(expired.of.0, expired.dot),
-        }
-    }
-}
-
-/// The stored and sent form of a [`Record`]. It is that of the earliest cluster version which can express the record.
-mod form {
-    use serde::{Deserialize, Serialize, Serializer};
-
-    use super::{Clear, Conflict, Expired, Record, Siblings, Sum, Version, WriteKind};
-    use crate::{Dot, Extra, ScoreCondition, Timestamp, Trim, Wall};
-
-    /// Whether an encoded record is [`Siblings`] with any version. `None` if it is of another kind.
-    pub(crate) fn has_versions(encoded: &[u8]) -> Option<bool> {
-        const SIBLINGS: u8 = 1;
-        const SUPERSEDING: u8 = 9;
-        const ANNOTATED: u8 = 12;
-        match encoded {
-            [SIBLINGS | SUPERSEDING | ANNOTATED, length, ..] => Some(*length != 0),
-            _ => None,
-        }
-    }
-
-    /// Whether the encoded record of a string has a value, without copying the value. `None` if it is of another kind.
-    pub(crate) fn has_value(encoded: &[u8]) -> Option<bool> {
-        const LATEST: u8 = 0;
-        const EXPIRED: u8 = 5;
-        const EDITED: u8 = 13;
-        type VersionStart = (Timestamp, Dot, Timestamp, Option<Wall>, bool);
-        match encoded {
-            [LATEST, version @ ..] => Some(postcard::from_bytes::<VersionStart>(version).ok()?.4),
-            [EXPIRED, ..] => Some(false),
-            [EDITED, ..] => Some(true),
-            _ => None,
-        }
-    }
-
-    #[derive(Deserialize)]
-    pub(super) enum Read {
-        Latest(Version),
-        Siblings(Siblings),
-        Counter(Vec<Sum>),
-        Clear(Clear),
-        Conflict(Conflict),
-        Expired(Expired),
-        MarkedCounter(Vec<(Sum, Timestamp)>),
-        ExtendedCounter(Vec<(Sum, Timestamp, Extra)>),
-        WithBirth(Version, Timestamp),
-        Superseding(Siblings, Vec<bool>),
-        WithTrims(Clear, Vec<Trim>),
-        WithBases(Vec<(Sum, Timestamp, bool)>),
-        Annotated(Siblings, Vec<(bool, bool, Option<ScoreCondition>)>),
-        Edited(Version, Timestamp, Timestamp),
-    }
-
-    #[derive(Serialize)]
-    enum Written<'a> {
-        Latest(&'a Version),
-        Siblings(&'a Siblings),
-        Counter(&'a [Sum]),
-        Clear(&'a Clear),
-        Conflict(&'a Conflict),
-        Expired(&'a Expired),
-        MarkedCounter(Vec<(&'a Sum, Timestamp)>),
-        ExtendedCounter(Vec<(&'a Sum, Timestamp, &'a Extra)>),
-        WithBirth(&'a Version, Timestamp),
-        Superseding(&'a Siblings, Vec<bool>),
-        WithTrims(&'a Clear, &'a [Trim]),
-        WithBases(Vec<(&'a Sum, Timestamp, bool)>),
-        Annotated(&'a Siblings, Vec<(bool, bool, Option<ScoreCondition>)>),
-        Edited(&'a Version, Timestamp, Timestamp),
-    }
-
-    impl From<Read> for Record {
-        fn from(read: Read) -> Self {
-            match read {
-                Read::Latest(version) => Self::Latest(version),
-                Read::WithBirth(version, birth) => Self::Latest(Version { birth, ..version }),
-                Read::Edited(version, birth, set_at) => Self::Latest(Version {
-                    birth,
-                    kind: WriteKind::Edit(set_at),
-                    ..version
-                }),
-                Read::Annotated(mut siblings, flags) => {
-                    for (version, (supersedes, is_blind, condition)) in
-                        siblings.versions.iter_mut().zip(flags)
-                    {
-                        version.supersedes = supersedes;
-                        version.condition = condition;
-                        if is_blind {
-                            version.kind = WriteKind::Blind;
-                        }
-                    }
-                    Self::Siblings(siblings)
-                }
-                Read::Siblings(siblings) => Self::Siblings(siblings),
-                Read::Superseding(mut siblings, flags) => {
-                    for (version, supersedes) in siblings.versions.iter_mut().zip(flags) {
-                        version.supersedes = supersedes;
-                    }
-                    Self::Siblings(siblings)
-                }
-                Read::WithTrims(clear, trims) => Self::Clear(Clear { trims, ..clear }),
-                Read::Counter(sums) => Self::Counter(sums),
-                Read::Clear(clear) => Self::Clear(clear),
-                Read::Conflict(conflict) => Self::Conflict(conflict),
-                Read::Expired(expired) => Self::Expired(expired),
-                Read::ExtendedCounter(sums) => {
-                    let whole = |(sum, mark, extra)| Sum { mark, extra, ..sum };
-                    Self::Counter(sums.into_iter().map(whole).collect())
-                }
-                Read::WithBases(sums) => {
-                    let whole = |(sum, mark, is_base)| Sum {
-                        mark,
-                        is_base,
-                        ..sum
-                    };
-                    Self::Counter(sums.into_iter().map(whole).collect())
-                }
-                Read::MarkedCounter(sums) => {
-                    let sums = sums.into_iter().map(|(sum, mark)| Sum { mark, ..sum });
-                    Self::Counter(sums.collect())
-                }
-            }
-        }
-    }
-
-    impl Serialize for Record {
-        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-            let is_annotated = |it: &Version| it.is_blind() || it.condition.is_some();
-            let written = match self {
-                Self::Latest(version) => match (version.kind, version.birth) {
-                    (WriteKind::Edit(set_at), mark) => Written::Edited(version, mark, set_at),
-                    (_, Timestamp::ZERO) => Written::Latest(version),
-                    (_, birth) => Written::WithBirth(version, birth),
-                },
-                Self::Siblings(siblings) if siblings.versions.iter().any(is_annotated) => {
-                    let flags = siblings
-                        .versions
-                        .iter()
-                        .map(|it| (it.supersedes, it.is_blind(), it.condition));
-                    Written::Annotated(siblings, flags.collect())
-                }
-                Self::Siblings(siblings) if siblings.versions.iter().any(|it| it.supersedes) => {
-                    let flags = siblings.versions.iter().map(|it| it.supersedes);
-                    Written::Superseding(siblings, flags.collect())
-                }
-                Self::Siblings(siblings) => Written::Siblings(siblings),
-                Self::Counter(sums) if sums.iter().any(|sum| sum.is_base) => {
-                    let sums = sums.iter().map(|sum| (sum, sum.mark, sum.is_base));
-                    Written::WithBases(sums.collect())
-                }
-                Self::Counter(sums) if sums.iter().any(|sum| !sum.extra.is_empty()) => {
-                    let sums = sums.iter().map(|sum| (sum, sum.mark, &sum.extra));
-                    Written::ExtendedCounter(sums.collect())
-                }
-                Self::Counter(sums) if sums.iter().all(|sum| sum.mark == Timestamp::ZERO) => {
-                    Written::Counter(sums)
-                }
-                Self::Counter(sums) => {
-                    Written::MarkedCounter(sums.iter().map(|sum| (sum, sum.mark)).collect())
-                }
-                Self::Clear(clear) if clear.trims.is_empty() => Written::Clear(clear),
-                Self::Clear(clear) => Written::WithTrims(clear, &clear.trims),
-                Self::Conflict(conflict) => Written::Conflict(conflict),
-                Self::Expired(expired) => Written::Expired(expired),
-            };
-            written.serialize(to)
         }
     }
 }
