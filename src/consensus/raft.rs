@@ -508,6 +508,12 @@ impl Raft {
         true
     }
 
+    /// Takes all entries of the log as committed, although a majority may lack the last ones. That breaks the guarantees of Raft, so it is
+    /// only for saving the data of a replica that never takes part again.
+    pub fn commit_whole_log(&mut self) {
+        self.commit = self.log.last().index;
+    }
+
     /// Returns what the caller has to do now.
     pub fn take_ready(&mut self) -> Ready {
         if let Role::Leader(leader) = &mut self.role {

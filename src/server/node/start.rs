@@ -34,6 +34,7 @@ use super::inquiry::Inquiries;
 use super::json_file;
 use super::latency::LatencyRecorder;
 use super::membership::files::MEMBERSHIP_FILE;
+use super::membership::twins::was_replaced;
 use super::membership::{self, SharedMembership};
 use super::migrate::store_lifted_topology;
 use super::pubsub::{self, PubSub};
@@ -42,7 +43,7 @@ use super::sizes::{self, SizeEstimates};
 use super::stranded::{self, STRANDED_FILE, Stranded};
 use super::tasks::Tasks;
 use super::trackers::Trackers;
-use super::watch::{self, peers};
+use super::watch::{self, peers, was_removed};
 use super::witness;
 
 /// Events from the store that may wait for the event loop. When the queue is full, the store waits.
@@ -273,6 +274,11 @@ impl RunningNode {
 
         if options.mode == StartMode::ExportOnly {
             node.set_export_only();
+
+            let path = options.data.path();
+            if was_removed(path) || was_replaced(path) {
+                node.apply_whole_logs();
+            }
         }
 
         protect_files(data.clone()).await;

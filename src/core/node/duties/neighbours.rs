@@ -7,7 +7,7 @@ use sterna_consensus::Term;
 
 use super::observe::ISOLATED_TICKS;
 use crate::node::Node;
-use crate::node::cluster::{DiskReading, replica_id};
+use crate::node::cluster::{DiskReading, METADATA, replica_id};
 use crate::node::context::{Neighbour, NodeConfig};
 use crate::node::protocol::{
     ClockReading, Hello, Message, NodeReport, Output, Recollection, Report,
@@ -83,6 +83,19 @@ impl Node {
     /// a node never does. So it hands that leadership over, and no other node hands it any.
     pub fn set_export_only(&mut self) {
         self.context.is_export_only = true;
+    }
+
+    /// Applies all that the logs of the keyspaces have. Only call this if the node has left its cluster for good.
+    ///
+    /// After a crash, the store lacks the last writes until a leader says that they are committed. No leader tells such a node, so an
+    /// export would lack acknowledged writes. It may now have writes with an unknown outcome instead.
+    pub fn apply_whole_logs(&mut self) {
+        for (partition, replica) in &mut self.replicas {
+            if partition.keyspace != METADATA {
+                replica.commit_whole_log();
+                self.dirty.insert(*partition);
+            }
+        }
     }
 
     /// Decides whether this node takes the leaders (`cluster/colocation.rs`) of its neighbours.

@@ -626,6 +626,13 @@ impl Replica {
             .collect()
     }
 
+    /// See [`Node::apply_whole_logs`](super::Node::apply_whole_logs).
+    pub(super) fn commit_whole_log(&mut self) {
+        if let Some(raft) = &mut self.raft {
+            raft.commit_whole_log();
+        }
+    }
+
     /// The size of the log entries that were given to the applier and are not applied yet.
     pub(super) fn unapplied_bytes(&self) -> u64 {
         let applied = self.applied.state.last_applied.index;

@@ -163,3 +163,22 @@ fn the_clock_of_a_running_node_follows_max_offset() {
         assert_eq!(services.timestamp(clocks) > ahead, follows);
     }
 }
+
+#[test]
+fn a_node_that_has_left_for_good_exports_what_it_had_not_stored_before_a_crash() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.pause_writer(B);
+    cluster.must_put(A, "k", "v");
+
+    cluster.stop(A);
+    cluster.stop(C);
+    cluster.restart(B);
+    cluster.advance(30 * SECOND);
+    cluster.consistency = Some(Consistency::Eventual);
+    assert_eq!(cluster.value(B, "k"), None);
+
+    cluster.machine(B).node.apply_whole_logs();
+    cluster.advance(SECOND);
+
+    assert_eq!(cluster.value(B, "k"), Some("v".into()));
+}
