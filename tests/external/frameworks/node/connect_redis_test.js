@@ -1,5 +1,6 @@
 // connect-redis: log in at one endpoint, be known at the other, log out.
 const assert = require("node:assert/strict");
+const { execSync } = require("node:child_process");
 const { once } = require("node:events");
 // By its folder, because its name is only for `import`, which ignores NODE_PATH.
 const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis`);
@@ -17,6 +18,10 @@ async function application(endpoint) {
     response.send("welcome");
   });
   app.get("/", (request, response) => response.send(request.session.name ?? "nobody"));
+  app.post("/visit", (request, response) => {
+    request.session.visits = (request.session.visits ?? 0) + 1;
+    response.send(request.session.name);
+  });
   app.post("/logout", (request, response) => request.session.destroy(() => response.send("bye")));
   const server = app.listen(0, "localhost");
   await once(server, "listening");
@@ -32,8 +37,20 @@ async function main() {
 
   assert.equal(await name(here), "ada");
   await withinASecond(() => name(there), "ada");
+
+  const { CUT, HEAL } = process.env;
+  if (CUT) execSync(CUT);
   await fetch(`${here.url}/logout`, { method: "POST", headers });
   assert.equal(await name(here), "nobody");
+
+  if (CUT) {
+    for (let visit = 0; visit < 3; visit++) {
+      const response = await fetch(`${there.url}/visit`, { method: "POST", headers });
+      assert.equal(await response.text(), "ada");
+    }
+    execSync(HEAL);
+    assert.deepEqual([await name(here), await name(there)], ["nobody", "nobody"]);
+  }
 
   for (const { client, server } of [here, there]) {
     server.close();

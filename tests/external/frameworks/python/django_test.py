@@ -3,6 +3,9 @@
 # ///
 """Django's own cache for Redis, and sessions in it."""
 
+import os
+import subprocess
+
 import django
 from django.conf import settings
 from django.core.cache import caches
@@ -50,6 +53,29 @@ session.save()
 assert SessionStore(session.session_key)["cart"] == [1, 2]
 session.flush()
 assert not session.exists(session.session_key or "none")
+
+if "CUT" in os.environ:
+
+    def session_there(key):
+        settings.SESSION_CACHE_ALIAS = "other"
+        return SessionStore(key)
+
+    session = SessionStore()
+    session["user"] = "ada"
+    session.save()
+    key = session.session_key
+    within_a_second(lambda: session_there(key).get("user"), "ada")
+
+    subprocess.run(os.environ["CUT"], shell=True, check=True)
+    session.flush()
+    for page in range(3):
+        used = session_there(key)
+        assert used["user"] == "ada"
+        used["page"] = page
+        used.save()
+    subprocess.run(os.environ["HEAL"], shell=True, check=True)
+
+    assert not session.exists(key) and not used.exists(key), "the logout is undone"
 
 cache.clear()
 assert cache.get("user") is None and not cache.get_many(many)
