@@ -48,7 +48,7 @@ enum Action {
 /// Makes an addition safe to retry.
 #[derive(Args, Clone, Debug)]
 pub(super) struct IdempotencyArgs {
-    /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once in a region
+    /// A name for this addition, 1 to 255 visible ASCII characters. Retries with the same name count once, even in another region
     #[arg(long, value_name = "ID")]
     idempotency_key: Option<String>,
 }

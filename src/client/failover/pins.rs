@@ -1,4 +1,4 @@
-//! Keeps all attempts with one idempotency key in one region, because no other region knows that key.
+//! Keeps all attempts with one idempotency key in one region, because no other region knows that key at cluster version 11.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -246,15 +246,15 @@ impl Erasure<'_> {
         let (partition, keys) = self.searches.get(number).ok_or(ErasureError::BadCursor)?;
         let page = self.partitions.find(*partition, keys, at).await?;
 
-        let conflicts = page.found.iter().filter(|it| is_conflict(it));
-        let conflicts = Vec::from_iter(conflicts.cloned().map(Remnant::Conflict));
-        self.erase_remnants(None, *partition, conflicts).await?;
+        let remnants = page.found.iter().filter(|it| it.element.is_remnant());
+        let remnants = Vec::from_iter(remnants.cloned().map(Remnant::Record));
+        self.erase_remnants(None, *partition, remnants).await?;
         Ok(page)
     }
 
     fn count(&self, page: &[RecordKey], erased: &mut Erased) {
-        let (conflicts, data): (Vec<_>, Vec<_>) = page.iter().partition(|it| is_conflict(it));
-        erased.conflicts += conflicts.len() as u64;
+        erased.conflicts += page.iter().filter(|it| is_conflict(it)).count() as u64;
+        let data = Vec::from_iter(page.iter().filter(|it| !it.element.is_remnant()));
 
         // A repetition finds the same keys again, while each conflict is blanked only once.
         if erased.repeats == 0 {

@@ -90,7 +90,7 @@ impl Partitions<'_> {
     /// The records of a deleted collection or an expired key are only hidden until they are collected, and a search still finds them.
     async fn has_data(&self, partition: u16, found: &[RecordKey]) -> Result<bool, ErasureError> {
         let is_never_hidden =
-            |it: &RecordKey| matches!(it.element, Element::Conflict(_) | Element::TableItem(_));
+            |it: &RecordKey| it.element.is_remnant() || matches!(it.element, Element::TableItem(_));
         if found.iter().any(is_never_hidden) {
             return Ok(true);
         }

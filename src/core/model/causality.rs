@@ -149,6 +149,11 @@ impl Coverage {
         other.applied.covers(dot) && !self.applied.includes(&other.collected)
     }
 
+    /// Whether more than one region has, or has had, the partition.
+    pub(crate) fn knows_several_regions(&self) -> bool {
+        self.incarnations.len() > 1
+    }
+
     /// A new origin for a region. Its incarnation is greater than all that this region knows of.
     pub(crate) fn new_origin(&self, region: RegionId, wall: Wall) -> Origin {
         let seconds = u32::try_from(wall.0 / 1_000_000).unwrap_or(u32::MAX);

@@ -62,6 +62,8 @@ pub enum Feature {
     LateRenewals,
     /// Of concurrent values of a field with deadlines, the latest wins, and not the one that lives longest.
     LatestFieldValues,
+    /// The idempotency key of an addition replicates with it, so a retry in another region counts once, too.
+    ReplicatedIdempotency,
 }
 
 impl Feature {
@@ -93,6 +95,7 @@ impl Feature {
             | Self::CounterBirths
             | Self::LateRenewals
             | Self::LatestFieldValues
+            | Self::ReplicatedIdempotency
             | Self::QuestionLane => 12,
         }
     }

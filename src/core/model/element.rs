@@ -52,6 +52,8 @@ pub enum Element {
     TableItem(Bytes),
     /// The deadlines of a field of a Redis hash.
     FieldDeadline(Bytes),
+    /// In an HTTP keyspace: the writes of the key that had the idempotency key with this hash. Since cluster version 12.
+    IdempotencyKey(Bytes),
 }
 
 /// Elements sort in storage order.
@@ -81,6 +83,7 @@ impl Element {
             | Self::AddedScore(name)
             | Self::Score(name)
             | Self::Item(name)
+            | Self::IdempotencyKey(name)
             | Self::TableItem(name) => name,
             Self::Value
             | Self::Clear(_)
@@ -112,6 +115,11 @@ impl Element {
             || KeyType::of(self) == Some(KeyType::List)
     }
 
+    /// Whether a keyspace keeps it for a while on purpose, and no client can write or delete it.
+    pub fn is_remnant(&self) -> bool {
+        matches!(self, Self::Conflict(_) | Self::IdempotencyKey(_))
+    }
+
     /// The byte that follows [`stored_key`]. [`Element::Value`] has none.
     fn tag(&self) -> Option<u8> {
         Some(match self {
@@ -130,6 +138,7 @@ impl Element {
             Self::Item(_) => ITEM,
             Self::TableItem(_) => TABLE_ITEM,
             Self::FieldDeadline(_) => FIELD_DEADLINE,
+            Self::IdempotencyKey(_) => IDEMPOTENCY_KEY,
         })
     }
 
@@ -173,6 +182,7 @@ impl Element {
             (ITEM, _) => Self::Item(name_bytes()),
             (TABLE_ITEM, _) => Self::TableItem(name_bytes()),
             (FIELD_DEADLINE, _) => Self::FieldDeadline(name_bytes()),
+            (IDEMPOTENCY_KEY, _) => Self::IdempotencyKey(name_bytes()),
             _ => return None,
         })
     }
@@ -252,6 +262,7 @@ impl KeyType {
             Element::Item(_) => Some(Self::List),
             Element::Clear(_)
             | Element::Conflict(_)
+            | Element::IdempotencyKey(_)
             | Element::Expiry
             | Element::Floor
             | Element::Birth(_)
@@ -284,6 +295,7 @@ pub(crate) const SCORE: u8 = 10;
 pub(crate) const ITEM: u8 = 11;
 const TABLE_ITEM: u8 = 12;
 pub(crate) const FIELD_DEADLINE: u8 = 13;
+pub(crate) const IDEMPOTENCY_KEY: u8 = 14;
 
 /// The length of the keyspace, with which stored keys begin.
 pub(crate) const KEYSPACE_BYTES: usize = 4;
@@ -466,6 +478,7 @@ mod tests {
             bytes().prop_map(Element::AddedScore),
             bytes().prop_map(Element::Score),
             bytes().prop_map(Element::Item),
+            bytes().prop_map(Element::IdempotencyKey),
             Just(Element::Floor),
             proptest::sample::select(&KeyType::ALL).prop_map(Element::Birth),
         ];

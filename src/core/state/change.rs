@@ -3,9 +3,10 @@
 use bytes::Bytes;
 
 use crate::model::record::{Version, WriteKind};
-use crate::model::store::StoreError;
+use crate::model::store::{Store, StoreError};
 use crate::{Dot, Element, Provenance, RecordKey, Timestamp, Wall};
 
+use super::partition::PartitionData;
 use super::{Denied, Etag, Rules};
 
 /// A write that is being applied.
@@ -105,6 +106,33 @@ impl<'a> Change<'a> {
         } else {
             before.timestamp
         }
+    }
+}
+
+impl PartitionData {
+    /// Makes an internal change to a key: it gets a change number of this region, but no client has asked for it.
+    pub(super) fn change_internally<S: Store>(
+        &mut self,
+        key: &Bytes,
+        store: &mut S,
+        act: impl FnOnce(&mut Self, &mut Change<'_>, &mut S) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let Some(origin) = self.state().origin else {
+            return Ok(());
+        };
+        let number = self.state().coverage.applied.get(origin) + 1;
+        let dot = Dot { origin, number };
+        let timestamp = self.state().closed_timestamp.next();
+
+        // The rules concern only the values of HTTP keyspaces.
+        let rules = Rules::default();
+        let mut change = Change::new(key, timestamp, dot, &rules);
+        act(self, &mut change, store)?;
+
+        if !change.changed_keys.is_empty() {
+            self.append_own_change(dot, timestamp, change.changed_keys, store);
+        }
+        Ok(())
     }
 }
 

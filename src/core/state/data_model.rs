@@ -9,6 +9,7 @@ use crate::model::store::{Store, StoreError};
 use crate::model::tables::{Definition, ItemKey};
 use crate::{Coverage, Element, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
 
+use super::idempotency::KeyUses;
 use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::record_merge::{Merged, RecordMerge, for_each_writer};
@@ -96,7 +97,9 @@ pub(crate) fn prerequisite(key: &RecordKey) -> Option<RecordKey> {
 
 /// Whether the merge of a record does more than store it, so that no outline can stand for it.
 pub(crate) fn has_side_effects(key: &RecordKey, record: &Record) -> bool {
-    key.element.is_about_life() || Definition::with_stream(key, Some(record)).is_some()
+    key.element.is_about_life()
+        || matches!(key.element, Element::IdempotencyKey(_))
+        || Definition::with_stream(key, Some(record)).is_some()
 }
 
 /// Notes what clients see before these records are merged.
@@ -134,7 +137,12 @@ pub(super) fn merge_record(
             {
                 for_each_writer(cluster_version, theirs, |dot| data.show_early([dot]));
             }
-            merging.merge_and_store(data, key, theirs.clone(), store)
+
+            let merged = merging.merge_and_store(data, key, theirs.clone(), store)?;
+            if let Element::IdempotencyKey(_) = key.element {
+                KeyUses::new(data).undo_duplicates(key, store)?;
+            }
+            Ok(merged)
         }
         KeyspaceKind::Tables => merging.merge_and_store(data, key, theirs.clone(), store),
         KeyspaceKind::Redis => RedisKeys::new(data).merge_element(record, is_last, merging, store),

@@ -15,6 +15,7 @@ use crate::{
 };
 
 use super::feed::last_writes;
+use super::idempotency::KeyUses;
 use super::index::names_in;
 use super::names;
 use super::partition::PartitionData;
@@ -43,8 +44,8 @@ pub enum Keys {
 /// What a keyspace keeps of a key after its deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Remnant {
-    /// A version that has lost to a concurrent one.
-    Conflict(RecordKey),
+    /// A version that has lost to a concurrent one, or the uses of an idempotency key.
+    Record(RecordKey),
     /// The images in a record of a stream.
     Image(Image),
     /// All values that flushes and deleted tables have kept for backups. Since cluster version 12.
@@ -87,7 +88,7 @@ pub enum EraseData {
 /// A page of the search for records.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecordPage {
-    /// The records that have data, even if it is hidden: each conflict and item, and otherwise the first of each kind in a key.
+    /// The records that have data, even if it is hidden: each remnant and item, and otherwise the first of each kind in a key.
     pub found: Vec<RecordKey>,
     /// The position of the next page, if there is one.
     pub next: Option<Vec<u8>>,
@@ -166,7 +167,8 @@ fn find_records(
             return Ok(Next::Record);
         }
 
-        let is_one_of_many = !matches!(key.element, Element::Conflict(_) | Element::TableItem(_));
+        let is_one_of_many =
+            !key.element.is_remnant() && !matches!(key.element, Element::TableItem(_));
         found_bytes += key.size();
         page.found.push(key);
 
@@ -245,7 +247,10 @@ pub(super) fn erase(
 ) -> Result<(), StoreError> {
     for remnant in remnants {
         match remnant {
-            Remnant::Conflict(key) => erase_conflict(data, key, store)?,
+            Remnant::Record(key) if matches!(key.element, Element::IdempotencyKey(_)) => {
+                KeyUses::new(data).erase(key, store)?;
+            }
+            Remnant::Record(key) => erase_conflict(data, key, store)?,
             Remnant::Image(image) => Tables::new(data).erase_image(image, store)?,
             Remnant::LastWrites => last_writes::erase_values(data, store)?,
         }

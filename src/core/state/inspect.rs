@@ -9,7 +9,9 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::model::clear::Clear;
 use crate::model::codec;
-use crate::model::element::{KeyType, STREAM_POSITION_BYTES, group_record, stored_key};
+use crate::model::element::{
+    IDEMPOTENCY_KEY, KeyType, STREAM_POSITION_BYTES, group_record, stored_key,
+};
 use crate::model::record::{Record, Sum, Version, counted_sums};
 use crate::model::score_condition::winner;
 use crate::model::store::{Span, StoreError};
@@ -109,7 +111,9 @@ pub(super) fn read_page(
     let mut found = Inspection::default();
     let (mut hash, mut cost, mut is_whole) = (Xxh3Default::new(), 0, true);
     let (mut first, mut counted) = (Vec::new(), BTreeSet::new());
-    let span = Span::prefix(&stored_key(partition.records(), key));
+    // A busy counter has very many idempotency keys. They come last.
+    let prefix = stored_key(partition.records(), key);
+    let span = Span::prefix(&prefix).before(&[prefix.as_slice(), &[IDEMPOTENCY_KEY]].concat());
     let mut outcome = Ok(());
     let visit = |name: &[u8], record: Record| {
         is_whole &= cost < RECORDS_MAX;

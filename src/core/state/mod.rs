@@ -17,6 +17,7 @@ mod feed;
 mod garbage;
 pub mod growth;
 mod heads;
+mod idempotency;
 mod index;
 mod inspect;
 mod key_names;

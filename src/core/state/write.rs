@@ -14,13 +14,14 @@ use super::change::{Change, OpResult};
 use super::elements::Elements;
 use super::feed::last_writes::FlushPages;
 use super::heads::RecordWriter;
+use super::idempotency::KeyUses;
 use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::redis::RedisKeys;
 use super::tables::{Tables, drops_table};
 use super::{Denied, Rules, Write, WriteOp, Written, names};
 
-/// The stored response to a write with an idempotency key.
+/// The stored response to a write with an idempotency key, unless [that replicates](super::idempotency).
 struct Response {
     written: Written,
     /// The hash of the write. Responses from before [`Rule::WriteHash`] have none.
@@ -171,6 +172,15 @@ impl<'a> Writer<'a> {
             };
             return Ok((result, Vec::new()));
         }
+
+        let uses = KeyUses::new(self.data);
+        let replicated = uses.record_of(write);
+        if let Some(record) = &replicated
+            && let Some(answer) = uses.answer(record, hash_of(&write.op), store)?
+        {
+            return Ok((answer, Vec::new()));
+        }
+
         let timestamp = self.data.state().closed_timestamp.max(write.after).next();
         // After a clock error, timestamps stay ahead until the clock has caught up. Times to live run by the clock, as for reads.
         let now = if Rule::ExpiryByClock.is_in(self.data.state().cluster_version) {
@@ -196,6 +206,18 @@ impl<'a> Writer<'a> {
             Ok(counter) => counter,
             Err(denied) => return Ok((Err(denied), Vec::new())),
         };
+
+        // Idempotency keys expire by timestamps, so add the time by which those are ahead of the clock.
+        let ahead = timestamp.micros.saturating_sub(now.micros);
+        let expires = write.idempotency.map_or(0, |key| key.expires.0);
+        let kept_until = Wall(expires.saturating_add(ahead));
+
+        let name = name.filter(|_| replicated.is_none());
+        if let Some(record) = replicated {
+            let used = (&write.op, hash_of(&write.op), counter);
+            KeyUses::new(self.data).remember(record, kept_until, used, &mut change, store)?;
+        }
+
         let is_change = !change.changed_keys.is_empty();
         if is_change {
             self.data.end_write(change.timestamp);
@@ -207,9 +229,6 @@ impl<'a> Writer<'a> {
             counter,
         };
         if let (Some(name), Some(key)) = (name, write.idempotency) {
-            // Responses expire by timestamps, so add the time by which those are ahead of the clock.
-            let ahead = timestamp.micros.saturating_sub(now.micros);
-            let kept_until = Wall(key.expires.0.saturating_add(ahead));
             let has_place = Rule::Growth.is_in(self.data.state().cluster_version);
             let place = has_place.then(|| self.partition.kind().place(&write.key));
             self.data.index_response(kept_until, key.id, place, store);

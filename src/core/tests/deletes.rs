@@ -147,10 +147,10 @@ fn expired_values_take_no_space_while_a_region_is_away() {
     }
 }
 
-/// The responses to writes with idempotency keys are of no use to another region, so they do not wait for one.
+/// At cluster version 11, the responses to writes with idempotency keys are of no use to another region, so they do not wait for one.
 #[test]
 fn responses_are_forgotten_while_a_region_is_away() {
-    let mut cluster = Cluster::new(&[US, EU], LWW);
+    let mut cluster = Cluster::at_version(&[US, EU], LWW, 11);
     cluster.run(1);
     cluster.cut(US, EU);
     cluster.cut(EU, US);

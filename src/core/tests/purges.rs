@@ -59,7 +59,7 @@ fn erase(cluster: &mut Cluster, id: RegionId) {
         } else if matches!(record.element, Element::Member(_)) {
             WriteOp::Clear(Collection::Set)
         } else if matches!(record.element, Element::Conflict(_)) {
-            cluster.apply(id, &Command::Erase(vec![Remnant::Conflict(record)]));
+            cluster.apply(id, &Command::Erase(vec![Remnant::Record(record)]));
             continue;
         } else {
             WriteOp::Clear(Collection::Map)

@@ -62,6 +62,7 @@ impl ElementView {
             Element::Clear(_)
             | Element::Counter
             | Element::Conflict(_)
+            | Element::IdempotencyKey(_)
             | Element::FieldCounter(_)
             | Element::FieldDeadline(_)
             | Element::Expiry

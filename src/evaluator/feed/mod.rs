@@ -107,6 +107,7 @@ fn deletion_of(element: &Element) -> Option<Deletion> {
         | Element::FieldDeadline(_)
         | Element::AddedScore(_)
         | Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::TableItem(_)
         | Element::Floor
         | Element::Birth(_) => {

@@ -53,6 +53,7 @@ pub(crate) fn name_of(element: &mut Element) -> Option<&mut Bytes> {
         | Element::Clear(_)
         | Element::Counter
         | Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::Expiry
         | Element::FieldDeadline(_)
         | Element::TableItem(_)

@@ -295,7 +295,9 @@ impl<N: NodeHandle> Api<N> {
             return Err(kind.advise(self.error(&outcome, request), &outcome, request.names));
         };
         let mut session = request.session.clone();
-        let origin = request.keyspace.origin(self.own_region);
+        // The answer to a retry may be that of the first attempt, in another region.
+        let own = request.keyspace.origin(self.own_region);
+        let origin = written.dot.map_or(own, |dot| dot.origin.region);
         session.see(self.own_region, [(origin, written.timestamp)]);
         Ok((written, session))
     }

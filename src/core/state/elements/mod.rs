@@ -116,13 +116,12 @@ impl<'a> Elements<'a> {
     /// Whether a write that finds a value in an HTTP keyspace is an [update](Provenance).
     fn is_update(&self, write: &Write, found: &Version, change: &Change<'_>) -> bool {
         let state = self.data.state();
-        let has_other_regions = state.coverage.incarnations.len() > 1;
 
         let depends_on_value = write.condition.is_some() || matches!(write.op, WriteOp::Edit(_));
         let keeps_expiring = found.expires.is_some() && change.expires.is_some();
 
         Feature::Updates.is_in(state.cluster_version)
-            && has_other_regions
+            && state.coverage.knows_several_regions()
             && (depends_on_value || keeps_expiring)
     }
 

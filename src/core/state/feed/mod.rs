@@ -482,10 +482,7 @@ impl<'a, S: Read> Page<'a, S> {
         if let Some(fill) = self.switched_fill(&changed) {
             return self.add_switch(fill);
         }
-        if self.is_covered(&changed)
-            || matches!(changed.element, Element::Conflict(_))
-            || self.skips_item(&changed)?
-        {
+        if self.is_covered(&changed) || changed.element.is_remnant() || self.skips_item(&changed)? {
             return Ok(());
         }
         if self.has_objects() {

@@ -352,6 +352,7 @@ pub(in crate::state) fn register_and_counter(element: &Element) -> Option<(Eleme
         )),
         Element::Clear(_)
         | Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::Member(_)
         | Element::Expiry
         | Element::Item(_)

@@ -114,6 +114,7 @@ impl<S: Read> Page<'_, S> {
             Element::Field(_) => Collection::Map,
             Element::Clear(_)
             | Element::Conflict(_)
+            | Element::IdempotencyKey(_)
             | Element::Expiry
             | Element::Floor
             | Element::FieldDeadline(_)

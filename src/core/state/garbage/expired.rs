@@ -48,8 +48,9 @@ pub fn expired_values(
     let mut bytes = 0;
     for entry in entries {
         let name = names::record_of_garbage(&entry).unwrap_or_default();
-        // The expiry record must keep its value, because it still hides its key.
-        if let Some(key) = RecordKey::of_stored(name).filter(|key| key.element != Element::Expiry)
+        // An expiry still hides its key, and the use of an idempotency key may still meet its duplicate in another region.
+        let is_needed = |it: &Element| matches!(it, Element::Expiry | Element::IdempotencyKey(_));
+        if let Some(key) = RecordKey::of_stored(name).filter(|key| !is_needed(&key.element))
             && let Some(record) = load::<Record>(store, ColumnFamily::Records, name)?
         {
             bytes += key.size() + record.size();

@@ -105,6 +105,7 @@ impl RedisKeys<'_> {
                 }
                 Element::Clear(_)
                 | Element::Conflict(_)
+                | Element::IdempotencyKey(_)
                 | Element::TableItem(_)
                 | Element::FieldDeadline(_)
                 | Element::Floor
@@ -149,6 +150,7 @@ impl RedisKeys<'_> {
             }
             Element::Clear(_)
             | Element::Conflict(_)
+            | Element::IdempotencyKey(_)
             | Element::TableItem(_)
             | Element::FieldDeadline(_)
             | Element::Floor

@@ -20,10 +20,9 @@ pub(super) mod view;
 
 use bytes::Bytes;
 
+use crate::PartitionId;
 use crate::model::store::{Store, StoreError};
-use crate::{Dot, PartitionId};
 
-use super::Rules;
 use super::change::Change;
 use super::elements::Elements;
 use super::partition::PartitionData;
@@ -44,29 +43,16 @@ impl<'a> RedisKeys<'a> {
         Elements::new(self.data)
     }
 
-    /// Makes an internal change to a key: it gets a change number of this region, but no client has asked for it.
+    /// Like [`PartitionData::change_internally`].
     fn change_internally<S: Store>(
         &mut self,
         key: &Bytes,
         store: &mut S,
-        act: impl FnOnce(&mut Self, &mut Change<'_>, &mut S) -> Result<(), StoreError>,
+        act: impl FnOnce(&mut RedisKeys<'_>, &mut Change<'_>, &mut S) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let Some(origin) = self.data.state().origin else {
-            return Ok(());
-        };
-        let number = self.data.state().coverage.applied.get(origin) + 1;
-        let dot = Dot { origin, number };
-        let timestamp = self.data.state().closed_timestamp.next();
-
-        // The rules concern only the values of HTTP keyspaces.
-        let rules = Rules::default();
-        let mut change = Change::new(key, timestamp, dot, &rules);
-        act(self, &mut change, store)?;
-
-        if !change.changed_keys.is_empty() {
-            self.data
-                .append_own_change(dot, timestamp, change.changed_keys, store);
-        }
-        Ok(())
+        self.data
+            .change_internally(key, store, |data, change, store| {
+                act(&mut RedisKeys::new(data), change, store)
+            })
     }
 }

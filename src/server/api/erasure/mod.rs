@@ -9,7 +9,7 @@ mod target;
 use futures_util::future::try_join_all;
 use sterna_control::erasure::{Erasure, ErasureError, Next, Partitions};
 use sterna_core::state::erase::Keys;
-use sterna_core::{Consistency, Duration, Element, Outcome, RecordKey};
+use sterna_core::{Consistency, Duration, Outcome, RecordKey};
 use sterna_wire::erasure::{EraseReply, EraseRequest, Findings};
 use sterna_wire::hash_token;
 use tokio::time::Instant;
@@ -215,9 +215,7 @@ impl<'a, N: NodeHandle> Erasing<'a, N> {
     }
 
     async fn delete_page(&self, page: &[RecordKey]) -> Result<(), Error> {
-        let data = page
-            .iter()
-            .filter(|it| !matches!(it.element, Element::Conflict(_)));
+        let data = page.iter().filter(|it| !it.element.is_remnant());
         let deletions = data.filter_map(|it| target::deletion(it, self.request.keyspace));
         let mut deletions = Vec::from_iter(deletions);
         deletions.dedup();

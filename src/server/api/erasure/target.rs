@@ -310,6 +310,7 @@ pub(super) fn deletion(record: &RecordKey, keyspace: &Keyspace) -> Option<Change
         Element::Member(_) => Deletion::Set,
         Element::Clear(_)
         | Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::Expiry
         | Element::AddedScore(_)
         | Element::Score(_)

@@ -68,6 +68,7 @@ fn deletion(element: &Element) -> Option<Deletion> {
         Element::FieldCounter(name) => Deletion::FieldCounter(name.clone()),
         Element::Member(member) => Deletion::Member(member.clone()),
         Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::Expiry
         | Element::TableItem(_)
         | Element::FieldDeadline(_)

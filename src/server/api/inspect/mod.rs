@@ -294,6 +294,7 @@ fn content(found: &InspectedElement, keyspace: &Keyspace) -> Option<Content> {
         Element::Member(name) => Content::Member(name),
         Element::Clear(_)
         | Element::Conflict(_)
+        | Element::IdempotencyKey(_)
         | Element::Expiry
         | Element::TableItem(_)
         | Element::FieldDeadline(_)

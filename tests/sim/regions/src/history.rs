@@ -19,6 +19,7 @@ pub(crate) enum Kind {
 
 /// An acknowledged write.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Operation {
     pub(crate) key: u8,
     pub(crate) timestamp: Timestamp,

@@ -37,8 +37,8 @@ const SCORES: [&str; 5] = [
 ];
 /// Commands around updates. Creations are rare, so that most deletions have seen all of them. A run has one of these rows.
 const UPDATES: [&str; 4] = [
-    "SET K V NX PX T;SET K V XX;SET K V XX PX T;SET K V XX KEEPTTL;SET K V PX T",
-    "HSET K F V, PEXPIRE K T;HSET K f V;HSET K f V;HSET K F V, HSET K MANY, PEXPIRE K T",
+    "SET K N NX PX T;SET K N XX;SET K N XX PX T;SET K N XX KEEPTTL;SET K N PX T",
+    "HSET K F N, PEXPIRE K T;HSET K f N;HSET K f N;HSET K F N, HSET K MANY, PEXPIRE K T",
     "ZADD K N F;ZADD K XX N F;ZADD K XX N F;ZADD K XX N F;ZADD K N F 1 V 1 V 1 V 1 V 1 V 1 V 1 V 1 V",
     "RPUSH K V;RPUSH K MANY;LSET K I V;LSET K I V;LSET K I V;LSET K I V",
 ];

@@ -216,7 +216,8 @@ impl History {
                     .max(change.timestamp.micros + 1);
             }
             let may_keep = change.commands.iter().any(|seen| {
-                let is_new = seen.before.key_type.is_none() && seen.after.key_type > Some(0);
+                let is_new = seen.before.key_type != seen.after.key_type || seen.is_copy();
+                let is_new = is_new && seen.after.key_type > Some(0);
                 seen.has_word("KEEPTTL") || is_new && change.last_deadline().is_none()
             });
             if !change.has_conditional_deadline() && !may_keep {
