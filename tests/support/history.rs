@@ -74,8 +74,12 @@ struct Value {
     conditions: Vec<(Span, Version, Precondition)>,
     /// Values whose writes have failed.
     failed: BTreeSet<Bytes>,
-    /// Start times of deletes with an unknown outcome.
-    unknown_deletes: Vec<u64>,
+    /// Deletes with an unknown outcome.
+    unknown_deletes: Vec<Span>,
+    /// The versions that are known to be no updates, because their writes did not depend on another version.
+    independent: BTreeSet<Version>,
+    /// The versions that clients have seen both with a value and without.
+    hidden: BTreeSet<Version>,
 }
 
 #[derive(Default)]
@@ -109,13 +113,20 @@ impl History {
             ));
         }
         seen.add(span.ended, version);
-        let value = value.cloned();
+
         let first = known
             .versions
             .entry(version)
-            .or_insert_with(|| value.clone());
-        if *first != value {
-            return Err(format!("{version:?} of {key:?} is {first:?} and {value:?}"));
+            .or_insert_with(|| value.cloned());
+        match (&*first, value) {
+            (first, value) if first.as_ref() == value => {}
+            (Some(_), Some(_)) => {
+                return Err(format!("{version:?} of {key:?} is {first:?} and {value:?}"));
+            }
+            (None, _) | (_, None) => {
+                *first = first.take().or_else(|| value.cloned());
+                known.hidden.insert(version);
+            }
         }
         Ok(())
     }
@@ -136,6 +147,9 @@ impl History {
             return Err(format!(
                 "{key:?} is written as {version:?} after {latest:?} at {span:?}"
             ));
+        }
+        if value.is_none() || !matches!(condition, Some(Precondition::Is(_))) {
+            known.independent.insert(version);
         }
         if let Some(condition) = condition {
             if let Precondition::Is(wanted) = condition
@@ -161,7 +175,7 @@ impl History {
         let known = self.values.entry(key.clone()).or_default();
         match value {
             Some(value) if !is_unknown => drop(known.failed.insert(value.clone())),
-            None if is_unknown => known.unknown_deletes.push(span.began),
+            None if is_unknown => known.unknown_deletes.push(span),
             Some(_) | None => {}
         }
     }
@@ -173,6 +187,11 @@ impl History {
             if let Some(value) = values.find(|value| known.failed.contains(*value)) {
                 return Err(format!(
                     "{value:?} was written to {key:?}, though that had failed"
+                ));
+            }
+            if let Some(version) = known.hidden.iter().find(|it| !known.may_be_hidden(**it)) {
+                return Err(format!(
+                    "{version:?} of {key:?} is seen with a value and without"
                 ));
             }
             for (span, version, condition) in &known.conditions {
@@ -257,6 +276,15 @@ impl History {
 }
 
 impl Value {
+    /// Whether a version may be an update that an earlier delete of another region hides.
+    fn may_be_hidden(&self, version: Version) -> bool {
+        let mut earlier = self.versions.range(..version);
+        let has_delete = earlier.any(|(other, value)| other.1 != version.1 && value.is_none());
+        let may_have_delete = self.unknown_deletes.iter().any(|it| it.region != version.1);
+
+        !self.independent.contains(&version) && (has_delete || may_have_delete)
+    }
+
     /// Whether the condition may have held before the write.
     fn may_have_held(&self, span: Span, version: Version, condition: Precondition) -> bool {
         let is_own = |known: &Version| known.1 == span.region;
@@ -279,11 +307,11 @@ impl Value {
                     return true;
                 };
                 let mut since = self.versions.range(last..version);
-                since.any(|(_, value)| value.is_none())
+                since.any(|(known, value)| value.is_none() || self.may_be_hidden(*known))
                     || self
                         .unknown_deletes
                         .iter()
-                        .any(|began| *began <= span.ended)
+                        .any(|delete| delete.began <= span.ended)
             }
         }
     }
@@ -404,6 +432,34 @@ mod tests {
         history.check_values().unwrap_err();
         history.on_uncertain_write(at(HERE, 0, 30), &key(), None, true);
         history.check_values().expect("it may have been deleted");
+    }
+
+    #[test]
+    fn only_a_delete_of_another_region_hides_a_write_and_only_an_update() {
+        let update = Some(Precondition::Is(version(1, HERE)));
+
+        for (condition, deleted_at, is_sound) in [
+            (update, Some(3), true),
+            (update, Some(6), false),
+            (update, None, false),
+            (None, Some(3), false),
+        ] {
+            let mut history = History::default();
+            write(&mut history, 1, None).unwrap();
+            write(&mut history, 5, condition).unwrap();
+            if let Some(micros) = deleted_at {
+                let delete = version(micros, THERE);
+                history
+                    .on_write(at(THERE, 0, 60), &key(), delete, None, None)
+                    .unwrap();
+            }
+
+            history
+                .on_read(at(HERE, 70, 80), &key(), version(5, HERE), None)
+                .unwrap();
+
+            assert_eq!(history.check_values().is_ok(), is_sound, "{deleted_at:?}");
+        }
     }
 
     /// Adds to a counter, one operation after the other. Returns whether the history is valid.

@@ -14,8 +14,8 @@ const APART: [&str; 2] = [
 
 async fn await_merged(cluster: &ProcessCluster) {
     for (keyspace, command, expected) in [
-        ("shop", "HMGET cart book cup", "1 1"),
-        ("shop", "HLEN cart", "2"),
+        ("shop", "HMGET cart pen book cup", "1 1 1"),
+        ("shop", "HLEN cart", "3"),
         ("shop", "EXPIRETIME cart", "4000000000"),
         ("shop", "GET text", "xy"),
         ("shop", "EXPIRETIME text", "4000000900"),
