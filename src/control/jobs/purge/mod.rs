@@ -186,10 +186,13 @@ impl KnownRecord {
     async fn refresh(&mut self, cluster: &dyn Cluster) {
         cluster.tick(READ_EVERY).await;
 
+        // Without a complete replica there is no version, so a change cannot be ruled out. Even the controller's node may have none.
         let version = cluster.view().metadata_version;
-        if version != self.version
-            && let Ok((record, _)) = Record::read(cluster, None).await
-        {
+        if version.is_some() && version == self.version {
+            return;
+        }
+
+        if let Ok((record, _)) = Record::read(cluster, None).await {
             (self.version, self.record) = (version, record);
         }
     }

@@ -99,8 +99,10 @@ impl<N: NodeHandle> Api<N> {
 
         loop {
             sleep(CATCH_UP_PAUSE).await;
+
+            // A node without a replica of the metadata has no version, so it cannot rule out a new note.
             let current = self.node.view().metadata_version;
-            if current == version {
+            if current.is_some() && current == version {
                 continue;
             }
 

@@ -35,11 +35,20 @@ const EVENTS: &[&str] = &[
 
 /// Here a node asks whether it may stop, and becomes a voter while it waits for an answer.
 const SEED_WITH_CHANGE_DURING_SURVEY: u64 = 27_011_616;
+/// Here a purge is due while the controller's node has no complete replica of the metadata.
+const SEED_WITH_INCOMPLETE_CONTROLLER: u64 = 27_013_565;
+/// Here a stuck region is given up, which few seeds do.
+const SEED_WITH_STUCK_REGION: u64 = 102;
 
 #[test]
 fn all_jobs_end_and_none_makes_things_worse() {
     let mut counts = Counts::new();
-    for seed in (0..30).chain([SEED_WITH_CHANGE_DURING_SURVEY]) {
+    let pinned = [
+        SEED_WITH_CHANGE_DURING_SURVEY,
+        SEED_WITH_INCOMPLETE_CONTROLLER,
+        SEED_WITH_STUCK_REGION,
+    ];
+    for seed in (0..35).chain(pinned) {
         assert_eq!(run_seed(seed, false, &mut counts), Ok(()), "seed {seed}");
     }
 
