@@ -334,12 +334,26 @@ impl Node {
         }
     }
 
-    /// The leader of a replica's group. A new replica hears from that only when the partition's move has begun.
+    /// The leader of a replica's group.
+    ///
+    /// A new replica hears from the leader only when the partition's move has begun. Until then, a relay through another replica of the layout
+    /// helps, unless the leader and its followers are all outside the layout. Only the leader's hint can tell then.
     pub(super) fn leader_of(&self, clocks: ClockReading, replica: &Replica) -> Option<NodeId> {
-        let hinted = || self.leader_hints.leader(clocks.time, replica.partition());
-        let of_new_replica = || replica.is_uninitialized().then(hinted)?;
+        let partition = replica.partition();
+        let is_outside = |node| {
+            !self
+                .context
+                .config
+                .layout
+                .members(partition)
+                .contains(&node)
+        };
 
-        replica.leader().or_else(of_new_replica)
+        let hinted = || {
+            let leader = self.leader_hints.leader(clocks.time, partition)?;
+            (replica.is_uninitialized() || is_outside(leader)).then_some(leader)
+        };
+        replica.leader().or_else(hinted)
     }
 
     /// The replica here, unless it is about to be deleted: its group may go on without it.

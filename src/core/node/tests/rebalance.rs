@@ -134,6 +134,22 @@ fn a_partition_that_waits_to_leave_all_its_nodes_serves_everywhere() {
     }
 }
 
+/// The new replica has learned of its group from a node that the second change takes away, too.
+#[test]
+fn so_it_does_at_a_node_that_has_waited_since_an_earlier_change() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.move_to(&[A, D, F]);
+    cluster.start(D);
+    cluster.advance(5 * SECOND);
+
+    cluster.move_to(&[D, E, F]);
+    cluster.start(E);
+    cluster.advance(5 * SECOND);
+
+    cluster.must_put(D, "k", "v");
+    assert_eq!(cluster.value(D, "k"), Some(Bytes::from("v")));
+}
+
 #[test]
 fn a_deletion_goes_on_after_a_restart() {
     let rows_of = |store: &Memory| ReplicaWipe::new(PARTITION, 1).next_rows(store).unwrap();
