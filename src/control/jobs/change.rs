@@ -7,7 +7,7 @@
 use sterna_core::Duration;
 use sterna_placement::MetadataChange;
 
-use super::CLUSTER_AUTHOR;
+use super::{CLUSTER_AUTHOR, unstored_step};
 use crate::cluster::Cluster;
 use crate::settling::change_progress;
 use crate::topology::store_change;
@@ -38,15 +38,16 @@ async fn try_to_finish(cluster: &dyn Cluster) -> bool {
         return false;
     };
 
-    cluster.note_waits(Job::Change, progress.waits);
     if !progress.unsettled.is_empty() {
+        cluster.note_waits(Job::Change, progress.waits);
         return false;
     }
 
     let epoch = progress.epoch;
     let finish = MetadataChange::Finish { epoch };
     let finished = store_change(cluster, finish, CLUSTER_AUTHOR.to_owned()).await;
-    finished
-        .inspect_err(|error| tracing::debug!(%error, epoch, "cannot complete the change yet"))
-        .is_ok()
+
+    let refusal = finished.as_ref().err().map(|it| unstored_step(cluster, it));
+    cluster.note_waits(Job::Change, refusal);
+    finished.is_ok()
 }

@@ -15,8 +15,8 @@ use sterna_core::{Duration, PartitionId, RegionId};
 use sterna_placement::healing::HEALING_AUTHOR;
 use sterna_placement::{MetadataChange, StoredGrowth};
 
-use super::CLUSTER_AUTHOR;
-use crate::barrier::Partition;
+use super::{CLUSTER_AUTHOR, unstored_step};
+use crate::barrier::{Lag, Partition};
 use crate::cluster::{Cluster, Current};
 use crate::topology::try_change;
 use crate::wait::{Job, Wait};
@@ -90,8 +90,15 @@ pub(crate) async fn copy(cluster: &dyn Cluster) {
     }
 }
 
-/// The nodes that keep a growth from its switch. Any node can tell.
+/// What keeps a growth from its switch. Any node can tell which nodes are absent, but only the controller's knows the rest.
 pub fn waits(cluster: &dyn Cluster) -> Vec<Wait> {
+    let noted = cluster.state().waits_of(Job::Growth).into_iter();
+    let others = noted.filter(|it| !matches!(it, Wait::Node(..)));
+
+    absences(cluster).into_iter().chain(others).collect()
+}
+
+fn absences(cluster: &dyn Cluster) -> Vec<Wait> {
     let (connected, topology) = (cluster.connected(), cluster.current().topology);
     let why = "cannot be reached, and the switch needs it";
 
@@ -127,11 +134,13 @@ impl<'a> Stage<'a> {
     #[expect(clippy::infinite_loop, reason = "the next revision ends it")]
     async fn decide(&self) {
         let (cluster, growth) = (self.cluster, self.growth);
+        let mut obstacle = None;
 
         loop {
             self.pause().await;
 
-            cluster.note_waits(Job::Growth, waits(cluster));
+            let waits = absences(cluster).into_iter().chain(obstacle.take());
+            cluster.note_waits(Job::Growth, waits);
 
             let now = cluster.now();
             let survey = cluster
@@ -142,41 +151,66 @@ impl<'a> Stage<'a> {
             let Some(decision) = growth.decide(are_all_ready, self.age()) else {
                 continue;
             };
-            if decision != Decision::Close || self.may_close().await {
-                self.change(MetadataChange::AdvanceGrowth(growth.stage, decision))
-                    .await;
+            if decision == Decision::Close && self.may_close() {
+                obstacle = self.lagging_region().await;
+            }
+
+            if decision != Decision::Close || obstacle.is_none() && self.may_close() {
+                let advance = MetadataChange::AdvanceGrowth(growth.stage, decision);
+                obstacle = self.change(advance).await;
             }
         }
     }
 
-    /// A closing would only stall the clients, unless all nodes are there, and the regions get each other's changes within [`LAG_MAX`].
-    async fn may_close(&self) -> bool {
-        let has_all_nodes = || waits(self.cluster).is_empty();
-        if !has_all_nodes() || self.stored.closings > 0 && self.age() < OPEN_MIN {
-            return false;
-        }
+    /// A closing would only stall the clients unless all nodes are there.
+    fn may_close(&self) -> bool {
+        let has_just_reopened = self.stored.closings > 0 && self.age() < OPEN_MIN;
+        absences(self.cluster).is_empty() && !has_just_reopened
+    }
 
+    /// So it would unless the regions get each other's changes within [`LAG_MAX`].
+    async fn lagging_region(&self) -> Option<Wait> {
         let source = self.layout.keyspaces.get(&self.growth.source).into_iter();
         let mut barriers = Vec::new();
         for (regions, number) in source.flat_map(|it| it.replicas.values()).zip(0..) {
-            barriers.push(self.is_level(number, regions.keys().copied().collect()));
+            barriers.push(self.lag_of(number, regions.keys().copied().collect()));
         }
 
         let barriers = stream::iter(barriers).buffer_unordered(CONCURRENT_BARRIERS);
-        barriers.all(ready).await && has_all_nodes()
+        let region = barriers.filter_map(ready).next().await?;
+
+        let topology = self.cluster.current().topology;
+        let who = topology.region(region);
+        let who = who.map_or("a region".to_owned(), |it| format!("region {}", it.name));
+        let seconds = LAG_MAX.as_secs();
+        let message = format!(
+            "{who} must get the changes of the others within {seconds} s before the switch"
+        );
+        Some(Wait::Region(region, message))
     }
 
-    async fn is_level(&self, number: u16, regions: Vec<RegionId>) -> bool {
+    /// A region that does not get the changes of a parent in time, or [`RegionId::ALL`] if it is not known which.
+    async fn lag_of(&self, number: u16, regions: Vec<RegionId>) -> Option<RegionId> {
+        if regions.len() == 1 {
+            return None;
+        }
+
         let parent = Partition {
             cluster: self.cluster,
             keyspace: self.growth.source,
             number,
             timeout: LAG_MAX,
         };
-        let exchange = self
-            .cluster
-            .within(LAG_MAX, parent.exchange(&regions, &regions));
-        regions.len() == 1 || matches!(exchange.await, Some(Ok(())))
+
+        // The exchange gets longer than it may take, so that it can tell which region is behind.
+        let began = self.cluster.time();
+        let exchange = parent.exchange(&regions, &regions);
+
+        match self.cluster.within(2 * LAG_MAX, exchange).await {
+            Some(Ok(())) if self.cluster.time().since(began) <= LAG_MAX => None,
+            Some(Err(Lag::Behind(region) | Lag::Silent(region, _))) => Some(region),
+            Some(Ok(())) | None => Some(RegionId::ALL),
+        }
     }
 
     async fn copy_parents(&self) {
@@ -203,7 +237,9 @@ impl<'a> Stage<'a> {
                     }
                     Step::Abort(why) => {
                         let abort = MetadataChange::AbortGrowth(self.stored.began, why.to_owned());
-                        self.change(abort).await;
+                        if let Some(wait) = self.change(abort).await {
+                            tracing::info!("cannot abort the growth yet: {}", wait.message());
+                        }
                     }
                     Step::Pause => {}
                 }
@@ -229,10 +265,12 @@ impl<'a> Stage<'a> {
         self.cluster.set_warning("growth", Some(warning));
     }
 
-    async fn change(&self, change: MetadataChange) {
-        if let Err(error) = try_change(self.cluster, change, CLUSTER_AUTHOR.to_owned()).await {
-            tracing::debug!(%error, "cannot end a stage of the growth now");
-        }
+    /// Returns why the home region has not stored the change.
+    async fn change(&self, change: MetadataChange) -> Option<Wait> {
+        let changed = try_change(self.cluster, change, CLUSTER_AUTHOR.to_owned()).await;
+        changed
+            .err()
+            .map(|error| unstored_step(self.cluster, &error))
     }
 
     fn age(&self) -> Duration {

@@ -2,7 +2,7 @@
 //!
 //! [`Revision::healing`]: sterna_placement::Revision::healing
 
-use sterna_core::{Duration, NodeId};
+use sterna_core::{Duration, Feature, NodeId};
 use sterna_placement::healing::{HEALING_AUTHOR, Step};
 use sterna_placement::{MetadataChange, Topology};
 
@@ -38,16 +38,31 @@ async fn look_after_nodes(cluster: &dyn Cluster) {
     }
 
     let census = survey.census();
-    let awaited = census.node_awaited_by_growth(survey.at_ms).map(|dead| {
+    let to_replace = census.node_awaited_by_growth(survey.at_ms);
+    let to_replace = to_replace.map(|it| (it, "its replicas must be replaced"));
+    let to_leave_out = census.long_dead_node(survey.at_ms);
+    let to_leave_out = to_leave_out.filter(|_| is_purge_behind_growth(cluster));
+    let to_leave_out = to_leave_out.map(|it| (it, "a purge must go on without it"));
+
+    let awaited = to_replace.or(to_leave_out).map(|(dead, need)| {
         let name = name_of(topology, dead);
-        let why = format!("node {name} is down, and its replicas must be replaced");
-        Wait::Job(Job::Growth, why)
+        Wait::Job(Job::Growth, format!("node {name} is down, and {need}"))
     });
     cluster.note_waits(Job::Healing, awaited);
 
     if let Some(step) = census.next_step(survey.at_ms) {
         take_step(cluster, topology, epoch, step).await;
     }
+}
+
+/// Whether a purge waits for a growth. Unlike the growth, it could end without a dead node.
+fn is_purge_behind_growth(cluster: &dyn Cluster) -> bool {
+    let waits = cluster.state().waits_of(Job::Purge);
+    let awaits_growth = waits
+        .iter()
+        .any(|it| matches!(it, Wait::Job(Job::Growth, _)));
+
+    awaits_growth && cluster.revision().growth.is_some() && cluster.supports(Feature::PartialPurges)
 }
 
 /// A step that fails is not repeated: the next survey decides again, with what is true then.

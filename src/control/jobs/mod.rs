@@ -12,7 +12,8 @@ pub(crate) mod removal;
 use futures_util::future::{BoxFuture, FutureExt as _};
 
 use crate::cluster::Cluster;
-use crate::wait::Job;
+use crate::topology::TopologyChangeError;
+use crate::wait::{Job, Wait};
 
 /// The author in the history of the steps that end a change or a stage.
 const CLUSTER_AUTHOR: &str = "the cluster";
@@ -39,4 +40,13 @@ pub(crate) async fn cancel(cluster: &dyn Cluster, job: Job, epoch: u64, why: Str
             tracing::error!("a job waits for the {job}, which cannot be cancelled: {why}");
         }
     }
+}
+
+/// The wait of a job whose next step the home region has not stored.
+fn unstored_step(cluster: &dyn Cluster, error: &TopologyChangeError) -> Wait {
+    let revision = cluster.revision();
+    let home = &revision.home;
+
+    let message = format!("the home region {home} has yet to store the next step: {error}");
+    Wait::Region(revision.home(), message)
 }

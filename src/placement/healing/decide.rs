@@ -103,6 +103,16 @@ impl Census<'_> {
         })
     }
 
+    /// A node that has been down for the whole wait, and that nobody holds. It may be out already, or have no substitute.
+    pub fn long_dead_node(&self, now_ms: u64) -> Option<NodeId> {
+        let wait = self.topology.out_after?;
+        let is_long_dead = |node: &&NodeDescriptor| {
+            self.down_for(node.id) >= Some(wait) && self.check_not_held(node, now_ms).is_ok()
+        };
+
+        self.topology.nodes().find(is_long_dead).map(|it| it.id)
+    }
+
     /// What should happen to a node, or why it cannot yet. `None` if the node is in and up, or if it is leaving anyway.
     pub fn plan(&self, node: &NodeDescriptor, now_ms: u64) -> Option<Result<Step, Obstacle>> {
         let is_out = self.topology.out.contains(&node.id);

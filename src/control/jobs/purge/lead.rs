@@ -180,7 +180,11 @@ impl<'a> Lead<'a> {
     #[expect(clippy::infinite_loop, reason = "its caller drops it")]
     async fn add_up(&self) {
         loop {
-            let (percent, waits) = self.tally.sum();
+            let (percent, mut waits) = self.tally.sum();
+
+            // A growth that has begun meanwhile holds up the partitions that it copies.
+            waits.extend(growth_wait(&self.cluster.current().topology));
+
             self.note(PurgeStage::State, percent, waits);
             self.cluster.tick(TALLY_EVERY).await;
         }
@@ -328,12 +332,8 @@ impl<'a> Lead<'a> {
         // The others keep log entries for a silent node, so that one comes first among the causes.
         answers.sort_by_key(|(_, answer)| !answer.as_ref().is_err_and(|it| it.is_absent));
 
-        // Replicas that move may need a node that is left out. It is then the real cause of the others' wait.
         if answers.iter().any(|(_, answer)| answer.is_err()) {
-            let needed = skipped
-                .iter()
-                .map(|it| (*it, Err(Unfinished::of_left_out())));
-            answers.splice(..0, needed);
+            name_left_out(&mut answers, &skipped);
         }
 
         self.note_answers(PurgeStage::Logs, answers)
@@ -352,6 +352,11 @@ impl<'a> Lead<'a> {
             let mut missing = self.leave_out_absent(&mut answers);
             missing.extend(&self.purge.skipped);
             self.abandon_archives(&answers, &missing).await;
+
+            let mut unfinished = answers.iter().filter_map(|(_, it)| it.as_ref().err());
+            if unfinished.any(|it| it.is_incomplete) {
+                name_left_out(&mut answers, &missing);
+            }
 
             if self.note_answers(PurgeStage::Files, answers) {
                 return purged;
@@ -434,6 +439,14 @@ impl<'a> Lead<'a> {
         self.cluster.note_waits(Job::Purge, waits);
         state.board().purge = Some(PurgePosition { id, stage, percent });
     }
+}
+
+/// Replicas that move, or that lack a majority, may need a node that is left out. It is then the real cause of the others' wait.
+fn name_left_out(answers: &mut Answers, left_out: &BTreeSet<NodeId>) {
+    let needed = left_out
+        .iter()
+        .map(|it| (*it, Err(Unfinished::of_left_out())));
+    answers.splice(..0, needed);
 }
 
 /// The new partitions of a growth may have copied deleted data, and cannot be asked before the switch.

@@ -192,8 +192,16 @@ impl KnownRecord {
             return;
         }
 
-        if let Ok((record, _)) = Record::read(cluster, None).await {
-            (self.version, self.record) = (version, record);
+        match Record::read(cluster, None).await {
+            Ok((record, _)) => {
+                cluster.set_warning("purges", None);
+                (self.version, self.record) = (version, record);
+            }
+            Err(error @ PurgeError::Damaged(_)) => {
+                cluster.set_warning("purges", Some(format!("no purge can run: {error}")));
+            }
+            // The status names a region that does not answer.
+            Err(PurgeError::Unavailable(_) | PurgeError::Unknown) => {}
         }
     }
 

@@ -129,6 +129,8 @@ pub(super) struct Unfinished {
     pub(super) percent: u64,
     /// Whether the node takes no part at all, as opposed to being busy.
     pub(super) is_absent: bool,
+    /// Whether it cannot replace its files yet, because a replica lacks data or a leader.
+    pub(super) is_incomplete: bool,
     why: String,
 }
 
@@ -138,6 +140,7 @@ impl Unfinished {
         Self {
             percent,
             is_absent: false,
+            is_incomplete: false,
             why,
         }
     }
@@ -151,14 +154,14 @@ impl Unfinished {
             NoAnswer::Failed(_) => format!("cannot take part: {cause}"),
         };
         Self {
-            percent: 0,
             is_absent: true,
-            why,
+            ..Self::new(0, why)
         }
     }
 
     pub(super) fn of_left_out() -> Self {
-        let why = "does not answer: the purge goes on without it, but replicas that are moving may need it";
+        let why =
+            "does not answer: the purge goes on without it, but the replicas of others may need it";
         Self::new(0, why)
     }
 
@@ -234,15 +237,19 @@ pub(super) async fn purge_files(
 
     Err(match answer.map_err(|it| Unfinished::of_silence(&it))? {
         Some(PurgeStep::Done) => return foreign_files(cluster, node).await,
-        None => Unfinished::new(0, "has replicas that are not complete"),
+        None => Unfinished {
+            is_incomplete: true,
+            ..Unfinished::new(0, "has replicas that are not complete")
+        },
         Some(PurgeStep::Logs) => Unfinished::new(0, "is replacing its logs"),
         Some(PurgeStep::Tables(percent)) => {
             Unfinished::new(percent, format!("has rewritten {percent} % of its data"))
         }
         Some(PurgeStep::AwaitsSpace) => Unfinished::new(0, "needs more free disk space"),
-        Some(PurgeStep::AwaitsReaders) => {
-            Unfinished::new(99, "still reads old files, for a copy or a scrub")
-        }
+        Some(PurgeStep::AwaitsReaders) => Unfinished::new(
+            99,
+            "still needs old files, for a copy, a scrub, or a replica that is behind",
+        ),
         Some(PurgeStep::Failed(cause)) => Unfinished::new(0, format!("will try again: {cause}")),
     })
 }

@@ -202,3 +202,15 @@ fn a_growth_is_aborted_if_it_keeps_the_only_substitute_out() {
     let awaited = Obstacle::GrowthAwaits(id("a2"));
     assert_eq!(cluster.plan("a1"), Some(Err(awaited)));
 }
+
+#[test]
+fn a_node_without_a_substitute_counts_as_long_dead_after_the_whole_wait() {
+    let mut cluster = Cluster::new(&["a1", "b1", "c1"], &["a1"]);
+    begin_growth(&mut cluster);
+
+    for (time, expected) in [(WAIT / 2, None), (WAIT, Some(id("a1")))] {
+        cluster.time = time;
+        let found = cluster.look(|_| {}, |census, _| census.long_dead_node(0));
+        assert_eq!(found, expected);
+    }
+}
