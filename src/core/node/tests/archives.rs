@@ -46,6 +46,19 @@ fn a_node_gets_what_it_has_missed_from_any_leader_also_after_restarts() {
 }
 
 #[test]
+fn a_removed_replica_keeps_nothing_for_the_members_that_it_knew() {
+    let (mut cluster, _absent) = with_absent_node();
+    cluster.place(US, &[A, C, D]);
+    cluster.announce();
+    cluster.start(D);
+    cluster.advance(10 * SECOND);
+
+    assert!(cluster.machines[&B].node.replicas[&PARTITION].is_removed());
+    assert_eq!(stored_bytes(&cluster, B), 0);
+    assert!(stored_bytes(&cluster, A) > 0);
+}
+
+#[test]
 fn a_purge_deletes_the_archive_of_a_node_only_if_it_goes_on_without_that_node() {
     let (mut cluster, absent) = with_absent_node();
     let mut kept_without = |missing| {

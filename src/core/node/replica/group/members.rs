@@ -314,6 +314,11 @@ impl Replica {
         self.leaving != Leaving::No
     }
 
+    /// Whether its group goes on without it.
+    pub(crate) fn is_removed(&self) -> bool {
+        matches!(self.leaving, Leaving::Removed(_))
+    }
+
     /// Deletes the data if this replica was removed from its group long ago.
     pub(crate) fn delete_if_removed(&mut self, step: &mut StepContext<'_>) {
         let delay = if self.is_unsealed_copy() {
@@ -327,7 +332,7 @@ impl Replica {
     /// Deletes the data early if the group goes on elsewhere, since it would only save a copy if the move were undone. A replica of a
     /// dropped keyspace stays, because the undoing of the drop needs it.
     pub(crate) fn delete_if_moved(&mut self, step: &mut StepContext<'_>) {
-        if matches!(self.leaving, Leaving::Removed(_)) {
+        if self.is_removed() {
             self.delete_after(DELETE_SOON, step);
         }
     }
@@ -343,7 +348,7 @@ impl Replica {
             // A replica that has diverged keeps its data, with its log.
             None => return,
         };
-        if matches!(self.leaving, Leaving::Removed(_)) {
+        if self.is_removed() {
             self.past.hard_state = deletion.as_ref().and_then(|it| it.hard_state);
         }
         self.leaving = Leaving::Deleting;

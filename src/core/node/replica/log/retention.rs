@@ -114,7 +114,8 @@ impl Replica {
 
     /// No other member needs the entries up to this one, except those on the `abandoned` nodes.
     fn needed_after(&self, step: &StepContext<'_>, abandoned: &BTreeSet<NodeId>) -> LogIndex {
-        let Some(raft) = &self.raft else {
+        // A removed replica no longer hears how far the others are. What it kept for them would hold up purges until its deletion.
+        let Some(raft) = self.raft.as_ref().filter(|_| !self.is_removed()) else {
             return LogIndex::MAX;
         };
 
