@@ -65,17 +65,18 @@ impl InitArgs {
     pub(super) fn run(&self, out: &mut dyn Write) -> Result<Exit> {
         let folder = Folder { dir: &self.dir };
         let (text, before) = if self.add {
-            let (text, topology) = self.existing(&folder)?;
-            (text, Some(topology))
+            Some(self.existing(&folder)?).unzip()
         } else {
             self.check_empty()?;
-            (topology_text::head(&self.cluster, self.partitions), None)
+            (None, None)
         };
         let addressing = Addressing {
             listen: self.listen,
             port_offset: self.port_offset,
         };
         let regions = self.regions(out)?;
+        let head = || topology_text::head(&self.cluster, self.partitions, &regions);
+        let text = text.unwrap_or_else(head);
         let was_used = |node: &str| folder.has_certificate(node);
         let nodes = addressing.new_nodes(before.as_ref(), &regions, was_used)?;
         let (text, topology) = topology_text::with_nodes(text, &nodes)?;

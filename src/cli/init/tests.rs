@@ -309,7 +309,7 @@ fn a_failure_changes_no_file() {
     fs::write(dir.join("topology.toml"), text).unwrap();
     fails("--add", "files of the CA");
     let node = "node = [{ id = 'a', zone = 'a', http = 'a:1', peer = 'a:2' }]";
-    let head = topology_text::head("sterna", 1);
+    let head = topology_text::head("sterna", 1, &["us=a".parse().unwrap()]);
     fs::write(
         dir.join("topology.toml"),
         format!("{head}[[region]]\nname = 'us'\n{node}"),
@@ -375,5 +375,34 @@ fn nine_nodes_differ_by_at_most_one_replica_of_each_keyspace() {
             let spread = counts.iter().max().unwrap() - counts.iter().min().unwrap();
             assert!(spread <= 1, "{}: {counts:?}", keyspace.name);
         }
+    }
+}
+
+#[test]
+fn the_strong_keyspace_fits_any_regions() {
+    for (sizes, regions, replicas) in [
+        (&[1][..], 1, 1),
+        (&[3, 3], 2, 3),
+        (&[4, 2], 2, 2),
+        (&[3, 1, 1], 3, 1),
+        (&[3; 6], 5, 3),
+    ] {
+        let option = |(region, size): (usize, &usize)| {
+            let hosts = Vec::from_iter((1..=*size).map(|it| format!("10.0.{region}.{it}")));
+            format!("--region r{region}={}", hosts.join(","))
+        };
+        let options = Vec::from_iter(sizes.iter().enumerate().map(option));
+
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), &options.join(" ")).unwrap();
+        let text = fs::read_to_string(dir.path().join("topology.toml")).unwrap();
+        let topology = Topology::parse("topology.toml", &text).unwrap();
+
+        let strong = topology.keyspace_named("strong").unwrap();
+        assert!(strong.is_strong && !strong.is_confined());
+        assert_eq!(
+            (strong.regions.len(), strong.replication),
+            (regions, replicas)
+        );
     }
 }

@@ -42,6 +42,11 @@ name = "tables"
 merge = "tables"
 "#;
 
+/// The default of `replication` in a strong keyspace.
+const STRONG_REPLICATION: usize = 3;
+/// With that default, more regions would exceed the replicas that a strong partition may have. The others can use it all the same.
+const STRONG_REGIONS_MAX: usize = 5;
+
 /// The operator's choices for the addresses of new nodes.
 pub(super) struct Addressing {
     pub(super) listen: Option<IpAddr>,
@@ -74,14 +79,36 @@ struct RegionSpans {
 }
 
 /// The beginning of a new topology file, before the regions.
-pub(super) fn head(cluster: &str, partitions: u16) -> String {
+pub(super) fn head(cluster: &str, partitions: u16, regions: &[RegionHosts]) -> String {
+    let strong = strong_keyspace(regions);
+
     format!(
         "# After an edit, `sterna topology apply` changes the running cluster, and `sterna init --add` updates the folders in nodes/.\n\
          cluster = {}\npartitions = {partitions}\n\
          # After this time, a spare node gets the replicas of a dead one. 0 turns that off: see docs/healing.md.\n\
-         # out_after_s = \"10m\"\n{KEYSPACES}",
+         # out_after_s = \"10m\"\n{KEYSPACES}{strong}",
         Value::from(cluster)
     )
+}
+
+/// A strong keyspace in the first regions. Each gets equally many replicas, because none may decide alone.
+fn strong_keyspace(regions: &[RegionHosts]) -> String {
+    let regions = regions.iter().take(STRONG_REGIONS_MAX);
+    let names = Vec::from_iter(regions.clone().map(|it| it.name.as_str()));
+    let has_several = names.len() > 1;
+
+    let mut text = format!(
+        "\n# For locks, queues and unique ids: its regions agree on each write, and the first one leads. Redis clients log in as the user `strong`.\n\
+         [[keyspace]]\nname = \"strong\"\nmerge = \"redis\"\nstrong = true\nregions = {}\nconfined = false\n",
+        Value::from(names)
+    );
+
+    // Stating the number keeps the regions equal when one of them gains a node.
+    let fewest = regions.map(|it| it.hosts.len()).min().unwrap_or_default();
+    if has_several && fewest < STRONG_REPLICATION {
+        text = format!("{text}replication = {fewest}\n");
+    }
+    text
 }
 
 /// Adds nodes to a file, and checks the result.

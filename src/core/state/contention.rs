@@ -27,6 +27,8 @@ pub enum CollisionKind {
     Overwritten,
     /// In a Redis keyspace: it has lost to an equal one.
     Repeated,
+    /// Both have created a field, with different values. That is how jobs with the same number are lost.
+    CreatedTwice,
     /// Both have removed an element of a Redis list, set or sorted set.
     RemovedTwice,
 }
@@ -76,7 +78,13 @@ pub(super) fn collision_of(
     if matches!(key.element, Element::Field(_) | Element::Score(_))
         && let Some((loser, winner)) = overwritten(ours, theirs, us)
     {
-        return Ok(Some(collision_between(data, key, loser, winner)));
+        let mut collision = collision_between(data, key, loser, winner);
+
+        let are_new = matches!(key.element, Element::Field(_)) && is_new(ours) && is_new(theirs);
+        if are_new && data.id().kind() == KeyspaceKind::Redis && loser.value != winner.value {
+            collision.kind = CollisionKind::CreatedTwice;
+        }
+        return Ok(Some(collision));
     }
 
     let have_both_removed = data.id().kind() == KeyspaceKind::Redis
@@ -136,6 +144,11 @@ fn overwritten<'a>(
         .condition
         .is_some_and(|it| it.direction != Direction::Neither);
     (shown.dot.origin == us && is_hidden && !merges).then_some((shown, latest))
+}
+
+/// Whether no version has replaced another.
+fn is_new(siblings: &Siblings) -> bool {
+    siblings.removed.is_empty() && !siblings.versions.iter().any(|it| it.supersedes)
 }
 
 /// Whether both regions have removed the element, and neither knew that of the other.

@@ -35,7 +35,7 @@ fn the_loss_of_any_zone_leaves_every_majority() {
             .values()
             .flat_map(|it| it.replicas.values());
         let groups: Vec<_> = partitions.flat_map(BTreeMap::values).collect();
-        assert_eq!(groups.len(), 51);
+        assert_eq!(groups.len(), 52);
         for lost in pods.values() {
             for group in &groups {
                 let left = group.iter().filter(|node| pods[*node] != *lost).count();

@@ -42,3 +42,25 @@ async fn a_shared_queue_and_a_shared_value_cause_warnings() {
         ],
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_job_that_is_lost_in_a_cut_causes_a_warning() {
+    let text = topology("numbered-jobs", &[("us", 1), ("eu", 1)]) + REDIS_KEYSPACE;
+    let cluster =
+        ProcessCluster::launch_with(&with_ports(&text, &["redis"]), "--emulate-links").await;
+
+    cluster.link("cut us eu");
+    for node in ["us-1", "eu-1"] {
+        let mut client = cluster.redis(node);
+        let number = client.call("INCR job:id");
+        client.ok(&format!("HSET job:{number} from {node}"));
+    }
+    cluster.link("heal");
+    cluster.retry("us-1", "verify").await;
+
+    until("the status names the job", async || {
+        let status = cluster.succeed("eu-1", "status");
+        status.contains("at least once in the last minute, for example in \"job:1\"")
+    })
+    .await;
+}

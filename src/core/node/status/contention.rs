@@ -103,7 +103,8 @@ impl RecentClaims {
         let is_claimed = self.current.contains(&claim) || self.previous.contains(&claim);
 
         match (collision.kind, is_claimed) {
-            (CollisionKind::Overwritten | CollisionKind::Repeated, true) => Some(Harm::WonTwice),
+            (CollisionKind::CreatedTwice, _)
+            | (CollisionKind::Overwritten | CollisionKind::Repeated, true) => Some(Harm::WonTwice),
             (CollisionKind::Overwritten, false) => Some(Harm::Overwritten),
             (CollisionKind::RemovedTwice, true) => Some(Harm::TakenTwice),
             (CollisionKind::Repeated | CollisionKind::RemovedTwice, false) => None,

@@ -58,6 +58,13 @@ fn overwrites_and_pops_count_only_if_they_are_concurrent() {
 }
 
 #[test]
+fn two_jobs_with_one_number_count_as_created_twice() {
+    assert_eq!(collisions("SET other 1", "HSET jobs 7 #", true), [WonTwice]);
+    assert_eq!(collisions("SET other 1", "HSET jobs 7 1", true), []);
+    assert_eq!(collisions("SET other 1", "HSET jobs 7 #", false), []);
+}
+
+#[test]
 fn writes_that_merge_and_keys_that_expire_do_not_count() {
     for (setup, command) in [
         ("SET k 1", "INCR k"),

@@ -11,8 +11,8 @@ use sterna_placement::{Keyspace, MergePolicy, Region};
 use super::Severity::Warning;
 use super::{Cluster, Finding};
 
-/// The collisions of a cut all arrive when it heals, which may fall into two steps.
-const STEPS_MIN: u32 = 3;
+/// The collisions of a cut all arrive when it heals, which may fall into two steps. More steps show that they go on.
+const LASTING_STEPS: u32 = 3;
 const EXAMPLES_MAX: usize = 3;
 
 /// When and how one harm is reported.
@@ -20,32 +20,37 @@ struct Rule {
     harm: Harm,
     /// In a minute and a region.
     collisions_min: u64,
+    /// In how many steps of that minute they must come.
+    steps_min: u32,
     kind: &'static str,
     deed: &'static str,
     consequence: &'static str,
 }
 
-/// The worst comes first. A few overwrites are the usual price of writing everywhere.
+/// The worst comes first. A few overwrites are the usual price of writing everywhere, but a single lock or job must not be lost in silence.
 const RULES: [Rule; 3] = [
     Rule {
         harm: Harm::TakenTwice,
         collisions_min: 3,
+        steps_min: LASTING_STEPS,
         kind: "items_taken_twice",
-        deed: "removing the same items from lists or sets",
+        deed: "keep removing the same items from lists or sets",
         consequence: "If these are jobs, they run twice. Queues",
     },
     Rule {
         harm: Harm::WonTwice,
-        collisions_min: 3,
+        collisions_min: 1,
+        steps_min: 1,
         kind: "writes_overwritten",
-        deed: "creating the same keys, fields or members",
-        consequence: "Each has told its client that it was the first. Locks and guards",
+        deed: "have created the same keys, fields or members",
+        consequence: "Each has told its client that it was the first, and only one value stays. Locks, guards and numbered jobs",
     },
     Rule {
         harm: Harm::Overwritten,
         collisions_min: 10,
+        steps_min: LASTING_STEPS,
         kind: "writes_overwritten",
-        deed: "overwriting each other's keys or fields",
+        deed: "keep overwriting each other's keys or fields",
         consequence: "Only the last of concurrent writes stays. Locks, queues, and values that are read and written back",
     },
 ];
@@ -69,7 +74,7 @@ fn of_rule(cluster: &Cluster<'_>, keyspace: &Keyspace, rule: &Rule) -> Option<Fi
     let mut count = 0;
     let mut regions = Vec::new();
     for region in &cluster.topology.regions {
-        if let Some(counted) = lasting_contention(cluster, region, keyspace, rule.harm) {
+        if let Some(counted) = recent_contention(cluster, region, keyspace, rule) {
             count = counted.max(count);
             regions.push(region.name.as_str());
         }
@@ -78,8 +83,12 @@ fn of_rule(cluster: &Cluster<'_>, keyspace: &Keyspace, rule: &Rule) -> Option<Fi
         return None;
     }
 
+    let times = match count {
+        1 => "once".to_owned(),
+        _ => format!("{count} times"),
+    };
     let summary = format!(
-        "Regions keep {} in keyspace `{}`: at least {count} times in the last minute{}.",
+        "Regions {} in keyspace `{}`: at least {times} in the last minute{}.",
         rule.deed,
         keyspace.name,
         examples(cluster, keyspace, rule.harm)
@@ -115,13 +124,14 @@ fn client_name(keyspace: &Keyspace, stored: &Bytes) -> Bytes {
     }
 }
 
-/// What a region has counted in the last minute, unless it came in one burst.
-fn lasting_contention(
+/// What a region has counted in the last minute, unless it came in too few steps.
+fn recent_contention(
     cluster: &Cluster<'_>,
     region: &Region,
     keyspace: &Keyspace,
-    harm: Harm,
+    rule: &Rule,
 ) -> Option<u64> {
+    let harm = rule.harm;
     let reported = cluster.survey.reports(region).flat_map(|it| &it.contention);
 
     let mut count = 0;
@@ -130,5 +140,5 @@ fn lasting_contention(
         count += recent.counts.of(harm);
         steps |= recent.steps;
     }
-    (steps.count_ones() >= STEPS_MIN).then_some(count)
+    (steps.count_ones() >= rule.steps_min).then_some(count)
 }

@@ -647,7 +647,7 @@ fn a_rare_race_for_a_lock_names_its_key_to_those_who_may_read_it() {
             report.contention.push(RecentContention {
                 keyspace,
                 counts,
-                steps: 0b10101,
+                steps: 0b1,
             });
             report
                 .contended_keys
@@ -678,7 +678,8 @@ fn a_rare_race_for_a_lock_names_its_key_to_those_who_may_read_it() {
     assert!(summaries(3, Permission::Read, "lo").ends_with(r#"for example in "lock\n"."#));
     assert!(summaries(3, Permission::Read, "x").ends_with("in the last minute."));
     assert!(summaries(3, Permission::Write, "lo").ends_with("in the last minute."));
-    assert_eq!(summaries(2, Permission::Read, "lo"), "");
+    assert!(summaries(1, Permission::Read, "lo").contains("at least once"));
+    assert_eq!(summaries(0, Permission::Read, "lo"), "");
 }
 
 #[test]
