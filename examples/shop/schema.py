@@ -13,7 +13,7 @@ import orders
 from cluster import FAILURES, Node, Region
 
 KEYSPACES: dict[str, dict[str, object]] = {
-    "shop": {"merge": "redis", "causal": True},
+    "shop": {"merge": "redis"},
     "shop-cache": {"merge": "redis", "partitions": 1, "max_bytes": "16MB", "eviction": "allkeys-lru"},
     "shop-stock": {"merge": "redis", "strong": True},
     "shop-tables": {"merge": "tables"},

@@ -55,6 +55,20 @@ fn the_options_are_read() {
 }
 
 #[test]
+fn only_a_cache_and_a_strong_keyspace_go_without_causal_order_by_default() {
+    for (options, is_causal) in [
+        ("", true),
+        ("max_bytes = 262144", true),
+        ("causal = false", false),
+        ("max_bytes = 262144\neviction = 'allkeys-lru'", false),
+        ("strong = true\nregions = ['r0', 'r1', 'r2']", false),
+    ] {
+        let keyspace = parse(1, &format!("{REDIS}\n{options}")).keyspaces.remove(1);
+        assert_eq!(keyspace.is_causal(), is_causal, "{options}");
+    }
+}
+
+#[test]
 fn mistakes_are_refused_at_their_line() {
     let needs = "needs a keyspace with `merge = \"redis\"` and `partitions`";
     let limited = format!("{REDIS}\nmax_bytes = 262144");
@@ -115,7 +129,7 @@ fn changes_of_the_options_are_described() {
     assert_eq!(
         before.describe_change(&after),
         [
-            "change keyspace cache: max_bytes none -> 262144, eviction none -> allkeys-lru, split_transactions false -> true"
+            "change keyspace cache: max_bytes none -> 262144, eviction none -> allkeys-lru, split_transactions false -> true, causal true -> false"
         ]
     );
     assert!(before.consequences(&after)[0].contains("keys are deleted in all regions"));

@@ -239,7 +239,7 @@ pub(super) fn program_notes(keyspace: &Keyspace, count: u16, new_count: u16) -> 
     if keyspace.merge == MergePolicy::Tables && new_count > 64 {
         notes.push("for tables, more than 64 partitions are rarely worth that".to_owned());
     }
-    if keyspace.causal == Some(true) {
+    if keyspace.is_causal() && keyspace.regions.len() > 2 {
         notes.push(causal_scope(keyspace, new_count));
     }
     if let Some(capacity) = keyspace.capacity {

@@ -156,7 +156,7 @@ struct Settings {
     #[arg(long, value_name = "TIME", value_parser = |text: &str| or_none(text, units::seconds))]
     keep_conflicts: Option<Value>,
     /// Never show a reply before its post: within a partition, a write appears only with all that its region had. A region then gets
-    /// all writes at the pace of its slowest link; --causal=false turns it off
+    /// all writes at the pace of its slowest link; --causal=false turns it off [default: on, except in a cache]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     causal: Option<bool>,
     /// Has an effect only until the upgrade from 0.6.0 is finished. From then on, concurrent pushes to a list always stay whole
@@ -507,12 +507,11 @@ async fn list(client: &Client, is_json: bool, out: &mut dyn Write) -> Result<Exi
     }
     let rows = list.keyspaces.into_iter().map(|it| {
         let strong = if it.strong { "strong " } else { "" };
-        let causal = if it.causal { "causal " } else { "" };
         let confined = if it.confined { " (confined)" } else { "" };
         let default = if it.default { " (default)" } else { "" };
         vec![
             it.name,
-            format!("{strong}{causal}{}{default}", it.merge),
+            format!("{strong}{}{default}", it.merge),
             it.partitions.to_string(),
             or_dash(it.max_bytes.map(DecimalBytes)),
             or_dash(it.eviction) + if it.whole_sets { ", whole sets" } else { "" },

@@ -273,7 +273,7 @@ mod tests {
             (
                 "allkeys-lru",
                 "noeviction",
-                "change keyspace cache: eviction allkeys-lru -> noeviction",
+                "change keyspace cache: eviction allkeys-lru -> noeviction, causal false -> true",
             ),
             (
                 "= true",

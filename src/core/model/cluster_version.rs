@@ -64,6 +64,8 @@ pub enum Feature {
     LatestFieldValues,
     /// The idempotency key of an addition replicates with it, so a retry in another region counts once, too.
     ReplicatedIdempotency,
+    /// A keyspace has causal order, unless it is a cache or says otherwise.
+    CausalByDefault,
 }
 
 impl Feature {
@@ -96,6 +98,7 @@ impl Feature {
             | Self::LateRenewals
             | Self::LatestFieldValues
             | Self::ReplicatedIdempotency
+            | Self::CausalByDefault
             | Self::QuestionLane => 12,
         }
     }

@@ -1,11 +1,11 @@
-//! The defaults that depend on the cluster version: `out_after_s`, and a keyspace's `confined`, `replication` and placement.
+//! The defaults that depend on the cluster version: `out_after_s`, and a keyspace's `confined`, `causal`, `replication` and placement.
 //!
 //! A file is always parsed with the newest defaults. Nodes of the previous release compute the placement from the same text, so a cluster keeps
 //! its defaults until its upgrade is finished ([`Topology::at_version`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sterna_core::{CLUSTER_VERSION, Duration, Feature, KeyspaceKind, RegionId};
+use sterna_core::{CLUSTER_VERSION, Duration, Eviction, Feature, KeyspaceKind, RegionId};
 
 use super::describe::describe;
 use crate::{Keyspace, Topology};
@@ -15,9 +15,12 @@ const OUT_AFTER_DEFAULT: Duration = Duration::from_mins(10);
 
 /// What holds for a keyspace where its entry in the file is silent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct KeyspaceDefaults {
     /// The default of `confined`.
     pub(crate) is_confined: bool,
+    /// The default of `causal`, unless it is a cache.
+    pub(crate) is_causal: bool,
     /// Whether it is placed evenly without `even_placement`. That matters only if it [shares the partitions](Keyspace::has_shared_partitions).
     pub(crate) is_even: bool,
     /// The replicas in each region. Empty if the file sets `replication`, or the keyspace is strong.
@@ -25,6 +28,14 @@ pub struct KeyspaceDefaults {
 }
 
 impl Keyspace {
+    /// Whether it keeps causal order within each partition. A cache cannot, because it may evict a post and keep its reply.
+    pub fn is_causal(&self) -> bool {
+        let is_cache = self
+            .capacity
+            .is_some_and(|it| it.eviction != Eviction::Never);
+        self.causal.unwrap_or(self.defaults.is_causal && !is_cache)
+    }
+
     /// The replicas of each partition in a region. A strong keyspace has fewer if the region has fewer nodes.
     pub fn replication_in(&self, region: RegionId) -> u16 {
         let own = self.defaults.replicas.get(&region);
@@ -72,6 +83,10 @@ impl Keyspace {
             self.defaults.is_confined = false;
         }
 
+        if !Feature::CausalByDefault.is_in(cluster_version) {
+            self.defaults.is_causal = false;
+        }
+
         if !Feature::EvenByDefault.is_in(cluster_version) {
             self.defaults.is_even = false;
         }
@@ -85,18 +100,33 @@ impl Keyspace {
         }
     }
 
-    /// Describes a `confined` in `next` that only takes effect with the upgrade, because it states today's default. Without such a line,
-    /// the change would count as none, and an operator could not keep a keyspace open.
+    /// Describes the options in `next` that only take effect with the upgrade, because they state today's defaults. Without such a line,
+    /// the change would count as none, and an operator could not keep a keyspace as it is.
     pub(crate) fn describe_kept_defaults(&self, next: &Self) -> Option<String> {
         let has_earlier_defaults = |it: &Self| it.defaults != it.newest_defaults;
-        let is_due = has_earlier_defaults(self) || has_earlier_defaults(next);
-        let is_stated = self.confined != next.confined && self.is_confined() == next.is_confined();
-        if !is_due || !is_stated {
+        if !has_earlier_defaults(self) && !has_earlier_defaults(next) {
             return None;
         }
 
-        let [old, new] = [self, next].map(|it| it.upgraded().is_confined().to_string());
-        let options = [("confined after the upgrade", old, new)];
+        let option = |name, is_stated: bool, is_on: fn(&Self) -> bool| {
+            let is_due = is_stated && is_on(self) == is_on(next);
+            let later = if is_due { next } else { self };
+
+            let [old, new] = [self, later].map(|it| is_on(&it.upgraded()).to_string());
+            (name, old, new)
+        };
+        let options = [
+            option(
+                "confined after the upgrade",
+                self.confined != next.confined,
+                Self::is_confined,
+            ),
+            option(
+                "causal after the upgrade",
+                self.causal != next.causal,
+                Self::is_causal,
+            ),
+        ];
         describe(&format!("change keyspace {}", self.name), options)
     }
 }

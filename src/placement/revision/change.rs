@@ -311,8 +311,8 @@ impl Topology {
                             ),
                             (
                                 "causal",
-                                old.causal.unwrap_or_default().to_string(),
-                                keyspace.causal.unwrap_or_default().to_string(),
+                                old.is_causal().to_string(),
+                                keyspace.is_causal().to_string(),
                             ),
                             (
                                 "ordered_lists",

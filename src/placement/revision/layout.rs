@@ -102,7 +102,7 @@ fn keyspace(topology: &Topology, placement: &Placement, keyspace: &topology::Key
             .map(|id| keyspace.origin(*id))
             .collect(),
         joining: keyspace.joining.iter().copied().collect(),
-        is_causal: keyspace.causal.unwrap_or_default(),
+        is_causal: keyspace.is_causal(),
         has_ordered_lists: keyspace.ordered_lists.unwrap_or_default(),
         cache: CacheOptions {
             capacity: keyspace.capacity,

@@ -60,12 +60,12 @@ async fn posts_at_first_reply(cluster: &ProcessCluster) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_reply_comes_before_its_post() {
     let cluster = launch().await;
-    cluster.succeed("us-1", "keyspace set redis --causal");
 
     write_backlog(&cluster);
     assert_eq!(posts_at_first_reply(&cluster).await, POSTS);
 
-    assert_has(&cluster.succeed("ap-1", "keyspace list"), &["causal redis"]);
+    let keyspaces = cluster.succeed("ap-1", "keyspace list --json");
+    assert_has(&keyspaces, &[r#""causal":true"#]);
     assert_has(
         &cluster.expect(2, "us-1", "keyspace set redis --partitions 2"),
         &["use `sterna keyspace grow"],
@@ -79,7 +79,6 @@ async fn no_reply_comes_before_its_post() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_order_outlasts_a_restart_and_the_loss_of_the_posting_region() {
     let mut cluster = launch().await;
-    cluster.succeed("us-1", "keyspace set redis --causal");
 
     write_backlog(&cluster);
     until("the replies have arrived", async || {

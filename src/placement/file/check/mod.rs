@@ -468,6 +468,7 @@ fn defaults(raw: &RawKeyspace, is_strong: bool, regions: &[&Region]) -> Keyspace
 
     KeyspaceDefaults {
         is_confined: raw.regions.is_some(),
+        is_causal: !is_strong,
         is_even: true,
         replicas,
     }

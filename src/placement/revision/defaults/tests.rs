@@ -150,6 +150,21 @@ fn an_abort_after_the_upgrade_keeps_the_exception() {
 }
 
 #[test]
+fn the_upgrade_brings_causal_order_unless_the_operator_has_declined_it() {
+    let is_causal = |revision: &Revision| {
+        let topology = revision.topology().unwrap();
+        topology.keyspace_named("people").unwrap().is_causal()
+    };
+
+    let old = cluster(EARLIER, &[1, 1], "");
+    assert!(!is_causal(&old) && is_causal(&upgrade(&old)));
+
+    let declined = change(&old, &text(&[1, 1], "causal = false")).unwrap();
+    assert!(last_changes(&declined).contains("causal after the upgrade"));
+    assert!(!is_causal(&upgrade(&declined)));
+}
+
+#[test]
 fn an_operator_can_state_confinement_before_the_upgrade() {
     let regions = "regions = ['us', 'eu']";
     let old = cluster(EARLIER, &[3, 1], regions);

@@ -53,7 +53,7 @@ pub(crate) fn list<N: NodeHandle>(api: &Api<N>) -> Response {
             max_bytes: keyspace.capacity.map(|it| it.bytes_max),
             eviction: keyspace.capacity.map(|it| it.eviction.to_string()),
             whole_sets: keyspace.whole_sets.unwrap_or_default(),
-            causal: keyspace.causal.unwrap_or_default(),
+            causal: keyspace.is_causal(),
             ordered_lists: orders_lists || keyspace.ordered_lists.unwrap_or_default(),
             refuse_after_s: keyspace.refuse_after.map(|it| it.as_secs()),
             ttl_s: keyspace.ttl.map(|it| it.as_secs()),
