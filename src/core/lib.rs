@@ -15,6 +15,7 @@ mod tests;
 
 pub use model::addition::{Added, Addition, Extra};
 pub use model::archive::{ArchiveOp, SegmentId};
+pub use model::bit_mask::BitMask;
 pub use model::capacity::{CacheOptions, Capacity, Eviction};
 pub use model::causality::{Coverage, Dot, Origin, VersionVector};
 pub use model::clear::{Clear, Observed, Trim, TrimRange};

@@ -199,21 +199,20 @@ fn last_ids(batch: &CommandBatch) -> Vec<(usize, Bytes)> {
         .collect()
 }
 
-/// Builds the batch that reads the last id of each stream.
+/// Builds the batch that reads the last entry of each stream. That is the one which has arrived last, and may not have the greatest id.
 fn query(batch: &CommandBatch, last_ids: &[(usize, Bytes)]) -> CommandBatch {
     let statement = |(_, key): &(usize, Bytes)| Statement {
         database: batch.statements.last().map_or(0, |it| it.database),
         watched: None,
         commands: vec![vec![
-            "XREVRANGE".into(),
+            "XREAD".into(),
+            "STREAMS".into(),
             key.clone(),
             "+".into(),
-            "-".into(),
-            "COUNT".into(),
-            "1".into(),
         ]],
     };
     CommandBatch {
+        protocol: 2,
         statements: last_ids.iter().map(statement).collect(),
         ..batch.clone()
     }
@@ -226,9 +225,10 @@ fn replace(batch: &mut CommandBatch, last_ids: &[(usize, Bytes)], replies: &[Rep
         return;
     };
     for ((index, _), reply) in last_ids.iter().zip(replies) {
-        if let (Reply::Array(entries), Some(argument)) = (reply, command.get_mut(*index)) {
-            let id = entries.first().and_then(id_of);
-            *argument = id.unwrap_or_else(|| "0-0".into());
+        if let Some(argument) = command.get_mut(*index)
+            && !matches!(reply, Reply::Error(_))
+        {
+            *argument = first_id(reply).unwrap_or_else(|| "0-0".into());
         }
     }
 }
@@ -249,14 +249,23 @@ fn after_wait(batch: &CommandBatch, mut replies: Vec<Reply>) -> Vec<Reply> {
     replies
 }
 
-fn id_of(entry: &Reply) -> Option<Bytes> {
-    let Reply::Array(entry) = entry else {
-        return None;
-    };
-    let Reply::Bulk(id) = entry.first()? else {
+/// The id of the first entry in a reply to `XREAD`.
+fn first_id(streams: &Reply) -> Option<Bytes> {
+    let stream = item(streams, 0)?;
+    let entries = item(stream, 1)?;
+    let entry = item(entries, 0)?;
+
+    let Reply::Bulk(id) = item(entry, 0)? else {
         return None;
     };
     Some(id.clone())
+}
+
+fn item(array: &Reply, index: usize) -> Option<&Reply> {
+    let Reply::Array(items) = array else {
+        return None;
+    };
+    items.get(index)
 }
 
 #[cfg(test)]
@@ -291,9 +300,10 @@ mod tests {
         let query = query(&batch, &found);
         assert_eq!(query.statements.len(), 3);
         assert_eq!(query.statements[0].database, 3);
-        assert_eq!(query.statements[2].commands[0][1], "c");
+        assert_eq!(query.statements[2].commands[0][2], "c");
         let entries = Reply::Array(vec![Reply::bulks(["1-7".into()])]);
-        let replies = [entries, Reply::Error("WRONGTYPE".into()), Reply::bulks([])];
+        let streams = Reply::Array(vec![Reply::Array(vec![Reply::Bulk("a".into()), entries])]);
+        let replies = [streams, Reply::Error("WRONGTYPE".into()), Reply::NullArray];
         replace(&mut batch, &found, &replies);
         let expected = b"XREAD BLOCK 0 STREAMS a b wrong c 1-7 5 $ 0-0";
         assert_eq!(batch.statements[0].commands[0].join(&b' '), expected);

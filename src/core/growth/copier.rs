@@ -234,7 +234,9 @@ impl Copier {
             ));
         }
         let drained = self.drained.as_ref();
-        page.inheritance = page
+        let turns = take(&mut page.supplement.turns);
+        page.supplement.inheritance = page
+            .supplement
             .inheritance
             .filter(|it| drained.is_some_and(|all| it.state.coverage.applied.includes(all)));
         let (records, responses, read_at) = (
@@ -246,6 +248,11 @@ impl Copier {
         for record in records {
             for part in self.parts_for(self.place(&record.0), &mut parts) {
                 part.records.push(record.clone());
+            }
+        }
+        for turn in turns {
+            for part in self.parts_for(self.place(&turn.0), &mut parts) {
+                part.supplement.turns.push(turn.clone());
             }
         }
         for response in responses {

@@ -1,13 +1,17 @@
-//! What regions add to an element of a Redis key beside integers: fractions, and the elements of a `HyperLogLog`.
+//! What regions add to an element of a Redis key beside integers: fractions, the elements of a `HyperLogLog`, and bits.
 //!
-//! Both are in the [`Sum`](crate::Sum) of their origin, so they merge, expire and are reset like counters. Only the evaluator knows the
+//! All are in the [`Sum`](crate::Sum) of their origin, so they merge, expire and are reset like counters. Only the evaluator knows the
 //! unit of a fraction, and the bytes of a sketch.
 
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::BitMask;
+use crate::model::codec;
+
 const FRACTION: u8 = 1;
 const SKETCH: u8 = 2;
+const BITS: u8 = 3;
 
 /// An increment of the writing region's sum. [`KeyChange::put`](crate::KeyChange::put) carries it as the value of a counter.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,6 +20,8 @@ pub enum Addition {
     Fraction(i128),
     /// This sketch replaces the writer's earlier one.
     Sketch(Bytes),
+    /// Adds the bits with these offsets to the writer's [`BitMask`].
+    Bits(Vec<u32>),
 }
 
 /// The state of a [`Sum`](crate::Sum) other than its integer.
@@ -25,7 +31,7 @@ pub struct Extra {
     pub fraction: i128,
     /// [`Extra::fraction`] at the time of the last reset.
     pub reset_fraction: i128,
-    /// The last sketch. A sum that is reset has none.
+    /// The last sketch, or an encoded [`BitMask`]. A sum that is reset has none.
     pub sketch: Option<Bytes>,
 }
 
@@ -36,7 +42,7 @@ pub struct Added {
     pub whole: i128,
     /// The sum of the fractions.
     pub fraction: i128,
-    /// The sketches. Clients see their union.
+    /// The sketches and masks. Clients see their union.
     pub sketches: Vec<Bytes>,
 }
 
@@ -46,10 +52,15 @@ impl Addition {
         match self {
             Self::Fraction(units) => [&[FRACTION][..], &units.to_be_bytes()].concat().into(),
             Self::Sketch(sketch) => [&[SKETCH][..], sketch].concat().into(),
+            Self::Bits(offsets) => codec::encode(BITS, offsets).into(),
         }
     }
 
     pub(crate) fn decode(mut value: Bytes) -> Option<Self> {
+        if value.first() == Some(&BITS) {
+            return codec::decode_stored(BITS, &value).ok().map(Self::Bits);
+        }
+
         match value.try_get_u8().ok()? {
             FRACTION => value.try_get_i128().ok().map(Self::Fraction),
             SKETCH => Some(Self::Sketch(value)),
@@ -59,11 +70,29 @@ impl Addition {
 }
 
 impl Extra {
-    pub(crate) fn add(&mut self, addition: Addition) {
+    /// Applies an addition of the change with this number.
+    pub(crate) fn add(&mut self, addition: Addition, change: u64) {
         match addition {
             Addition::Fraction(units) => self.fraction = self.fraction.wrapping_add(units),
             Addition::Sketch(sketch) => self.sketch = Some(sketch),
+            Addition::Bits(offsets) => {
+                let mut mask = self.mask().unwrap_or_default();
+                mask.add(&offsets, change);
+                self.sketch = Some(mask.encode());
+            }
         }
+    }
+
+    /// Removes the bits that a reset has seen, if it has missed the changes after this one.
+    pub(crate) fn remove_bits_until(&mut self, change: u64) {
+        if let Some(mut mask) = self.mask() {
+            mask.remove_until(change);
+            self.sketch = Some(mask.encode());
+        }
+    }
+
+    fn mask(&self) -> Option<BitMask> {
+        BitMask::decode(self.sketch.as_ref()?)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -85,8 +114,15 @@ impl Added {
         self.fraction == 0 && self.sketches.is_empty()
     }
 
-    /// The length of its sketches.
+    /// The memory that a reader needs for it. A mask of one bit may stand for a string of megabytes.
     pub fn size(&self) -> usize {
+        let masks = self.sketches.iter().filter_map(|it| BitMask::decode(it));
+        let text_bytes = masks.map(|it| it.text_bytes()).max().unwrap_or(0);
+        self.stored_bytes() + text_bytes
+    }
+
+    /// The length of its sketches and masks.
+    pub fn stored_bytes(&self) -> usize {
         self.sketches.iter().map(Bytes::len).sum()
     }
 

@@ -64,6 +64,10 @@ pub enum Feature {
     LatestFieldValues,
     /// The idempotency key of an addition replicates with it, so a retry in another region counts once, too.
     ReplicatedIdempotency,
+    /// `SETBIT … 1` adds to a [`BitMask`](crate::BitMask), so the bits of all regions count.
+    BitMasks,
+    /// A region notes when the late entries of a stream have arrived, and `XREAD` goes by that order.
+    ArrivalOrder,
     /// A keyspace has causal order, unless it is a cache or says otherwise.
     CausalByDefault,
 }
@@ -98,6 +102,8 @@ impl Feature {
             | Self::LateRenewals
             | Self::LatestFieldValues
             | Self::ReplicatedIdempotency
+            | Self::BitMasks
+            | Self::ArrivalOrder
             | Self::CausalByDefault
             | Self::QuestionLane => 12,
         }

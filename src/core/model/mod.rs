@@ -2,6 +2,7 @@
 
 pub(crate) mod addition;
 pub(crate) mod archive;
+pub(crate) mod bit_mask;
 pub(crate) mod capacity;
 pub(crate) mod causality;
 pub(crate) mod clear;

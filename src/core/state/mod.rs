@@ -101,6 +101,7 @@ pub use read::{
     FieldValue, LiveValue, MembersPage, MembersQuery, Value, counter, element, fields, load_record,
     members, read_record, size, value,
 };
+pub use redis::arrivals::{LateEntries, Turn};
 pub use redis::cache::CacheState;
 pub use redis::candidates::{Candidate, CandidatesPage, CandidatesQuery, candidates};
 pub use redis::change::{Deletion, KeyChange};

@@ -311,6 +311,16 @@ pub(super) fn time(partition: PartitionId) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"w"].concat()
 }
 
+/// The [`Turn`](super::Turn) of a late entry of the stream with this stored key.
+pub(super) fn turn_of_entry(partition: PartitionId, key: &[u8], position: &[u8]) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"e", key, position].concat()
+}
+
+/// An index entry: the late entry with this turn.
+pub(super) fn entry_of_turn(partition: PartitionId, key: &[u8], turn: &[u8]) -> Vec<u8> {
+    [&tagged(LOCAL, partition)[..], b"a", key, turn].concat()
+}
+
 /// The prefix of the shards whose [`shard_suffix`] begins like this.
 pub(super) fn shards(partition: PartitionId, begin: &[u8]) -> Vec<u8> {
     [&tagged(LOCAL, partition)[..], b"s", begin].concat()

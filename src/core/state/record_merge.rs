@@ -12,6 +12,7 @@ use super::contention::{collision_between, collision_of};
 use super::migrate::Rule;
 use super::partition::PartitionData;
 use super::read::{read_record, without_cleared};
+use super::redis::arrivals::Arrivals;
 use super::{ChangeLogEntry, Collision, Reply, Rules, data_model};
 
 /// How records have come.
@@ -46,6 +47,7 @@ pub(super) struct RecordMerge<'a> {
     collisions: Vec<Collision>,
     /// The records whose change clients may see, if the data model tells them.
     pub(super) changed: Vec<RecordKey>,
+    pub(super) arrivals: Arrivals,
 }
 
 impl<'a> RecordMerge<'a> {
@@ -57,6 +59,7 @@ impl<'a> RecordMerge<'a> {
             lost: BTreeMap::new(),
             collisions: Vec::new(),
             changed: Vec::new(),
+            arrivals: Arrivals::default(),
         }
     }
 

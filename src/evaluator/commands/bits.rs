@@ -1,6 +1,7 @@
 //! Strings as arrays of bits. The first bit is the highest one of the first byte.
 
 use bytes::{Bytes, BytesMut};
+use sterna_core::Feature;
 use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
@@ -9,6 +10,7 @@ use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_integer;
+use crate::types::text::Text;
 
 /// No string of Redis is longer than this, in bits.
 const BITS_MAX: usize = 1 << 32;
@@ -21,10 +23,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("bitop", -4, Keys::ALL_BUT_FIRST, bitop).reading(),
 ];
 
-/// Reads a bit offset. Returns the index of its byte, and its mask.
-fn place(arguments: &mut Arguments<'_>) -> Result<(usize, u8)> {
-    let bit = bit_offset(arguments.next()?, 1)?;
-    Ok((bit / 8, 0x80 >> (bit % 8)))
+/// The index of a bit's byte, and its mask.
+fn place(offset: usize) -> (usize, u8) {
+    (offset / 8, 0x80 >> (offset % 8))
 }
 
 /// Parses an offset in units of `unit` bits, and returns it in bits.
@@ -36,31 +37,52 @@ pub(super) fn bit_offset(text: &[u8], unit: usize) -> Result<usize> {
 
 fn setbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
-    let (index, mask) = place(&mut arguments)?;
+    let offset = bit_offset(arguments.next()?, 1)?;
     let is_on = match arguments.next()?.as_ref() {
         b"0" => false,
         b"1" => true,
         _ => return Err(Error::new("ERR bit is not an integer or out of range")),
     };
-    let text = text(db, key)?;
+
+    let (index, mask) = place(offset);
+    let old = text(db, key)?.get(index).copied();
     db.check_length(index + 1)?;
-    let old = text.get(index).copied();
+
     let was_on = old.unwrap_or(0) & mask != 0;
     if old.is_none() || was_on != is_on {
-        let mut changed = BytesMut::from(text);
-        changed.resize(changed.len().max(index + 1), 0);
-        if let Some(byte) = changed.get_mut(index) {
-            *byte = if is_on { *byte | mask } else { *byte & !mask };
+        let is_added = is_on && add_bit(db, key, offset)?;
+        if !is_added {
+            write_with_bit(db, key, offset, is_on)?;
         }
-        db.set_text(key, changed.freeze(), true)?;
         db.emit(Class::String, "setbit", key);
     }
     Ok(Reply::count(usize::from(was_on)))
 }
 
+/// Sets a bit so that it merges with those of other regions. Returns false if that is not possible.
+fn add_bit(db: &mut Db<'_>, key: &Bytes, offset: usize) -> Result<bool> {
+    match u32::try_from(offset) {
+        Ok(offset) if db.supports(Feature::BitMasks) => Ok(db.write::<Text>(key)?.add_bit(offset)),
+        Ok(_) | Err(_) => Ok(false),
+    }
+}
+
+/// Writes the whole string again, with one bit changed.
+fn write_with_bit(db: &mut Db<'_>, key: &Bytes, offset: usize, is_on: bool) -> Result<()> {
+    let (index, mask) = place(offset);
+
+    let mut changed = BytesMut::from(text(db, key)?);
+    changed.resize(changed.len().max(index + 1), 0);
+    if let Some(byte) = changed.get_mut(index) {
+        *byte = if is_on { *byte | mask } else { *byte & !mask };
+    }
+
+    db.set_text(key, changed.freeze(), true)
+}
+
 fn getbit(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let key = arguments.next()?;
-    let (index, mask) = place(&mut arguments)?;
+    let (index, mask) = place(bit_offset(arguments.next()?, 1)?);
     let text = text(db, key)?;
     let is_on = text.get(index).is_some_and(|byte| byte & mask != 0);
     Ok(Reply::count(usize::from(is_on)))

@@ -8,7 +8,7 @@ use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::Result;
 use crate::types::hyperloglog::{Sketch, is_dense_with};
-use crate::types::value::Text;
+use crate::types::text::Text;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::write("pfadd", -2, Keys::FIRST, pfadd),

@@ -9,7 +9,8 @@ use super::arguments::Arguments;
 use super::{Command, Keys};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::types::value::{Kind as _, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind as _;
 
 /// The limit on the product of the two lengths. Each cell of the table takes a bit.
 const CELLS_MAX: usize = 16 << 20;

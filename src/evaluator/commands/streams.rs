@@ -416,7 +416,49 @@ pub(super) fn check_timeout(db: &Db<'_>, text: &[u8]) -> Result<()> {
     Err(Error::new(error))
 }
 
-/// A blocked command is evaluated several times, so the client's node first replaces `$` with the last id.
+/// Where `XREAD` begins in a stream.
+enum Start {
+    /// `$`
+    End,
+    /// `+`
+    LastEntry,
+    After(EntryId),
+}
+
+impl Start {
+    fn parse(text: &[u8]) -> Result<Self> {
+        match text {
+            b"$" => Ok(Self::End),
+            b"+" => Ok(Self::LastEntry),
+            b">" => Err(Error::new(
+                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+            )),
+            id => EntryId::parse(id, 0).map(Self::After),
+        }
+    }
+
+    /// Up to `limit` entries, in the order in which they have arrived in this region.
+    fn read(self, db: &mut Db<'_>, key: &Bytes, limit: usize) -> Result<Vec<Reply>> {
+        let reply = |(id, found): (EntryId, Bytes)| entry((id, &found));
+
+        let after = match self {
+            Self::End => return Ok(Vec::new()),
+            Self::LastEntry => return Ok(Vec::from_iter(db.last_arrived(key)?.map(reply))),
+            Self::After(id) => id,
+        };
+        if let Some(found) = db.entries_by_arrival(key, after, limit)? {
+            return Ok(found.into_iter().map(reply).collect());
+        }
+
+        let Some(first) = after.next() else {
+            return Ok(Vec::new());
+        };
+        let found = entries(db, key, first..=EntryId::MAX, Order::Ascending, limit)?;
+        Ok(found.unwrap_or_default())
+    }
+}
+
+/// A blocked command is evaluated several times, so the client's node first replaces `$` with the id of the last entry.
 fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     let (mut limit, mut waits) = (0, false);
     while arguments.len() < 2 || !arguments.accept("streams") {
@@ -435,30 +477,18 @@ fn xread(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
     }
     let (keys, ids) = keys_and_ids(arguments.rest())?;
-    let mut after = Vec::with_capacity(ids.len());
+    let mut starts = Vec::with_capacity(ids.len());
     for (key, id) in keys.iter().zip(ids) {
-        let stream = db.read_ends::<Stream>(key, 0)?;
-        after.push(match id.as_ref() {
-            b"$" => stream.map_or(EntryId::ZERO, |stream| stream.history().last),
-            b"+" => {
-                let last = stream.and_then(|stream| stream.ids().next_back());
-                last.and_then(EntryId::previous).unwrap_or(EntryId::ZERO)
-            }
-            b">" => {
-                return Err(Error::new(
-                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
-                ));
-            }
-            id => EntryId::parse(id, 0)?,
-        });
+        // As in Redis, a wrong type is reported before a wrong id.
+        db.read_ends::<Stream>(key, 0)?;
+        starts.push(Start::parse(id)?);
     }
+
     let limit = if limit == 0 { usize::MAX } else { limit };
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for (key, after) in keys.iter().zip(after) {
-        if let Some(from) = after.next()
-            && let Some(entries) = entries(db, key, from..=EntryId::MAX, Order::Ascending, limit)?
-            && !entries.is_empty()
-        {
+    for (key, start) in keys.iter().zip(starts) {
+        let entries = start.read(db, key, limit)?;
+        if !entries.is_empty() {
             // A command may name the same stream many times.
             bytes += entries.iter().map(Reply::size).sum::<usize>();
             if bytes > REPLY_BYTES_MAX {

@@ -9,7 +9,8 @@ use super::{Command, Keys, ReplyMerge, Routing, permissions};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::long_double::LongDouble;
-use crate::types::value::{Kind as _, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind as _;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::read("get", 2, Keys::FIRST, |db, mut arguments| {

@@ -14,7 +14,8 @@ use super::Db;
 use crate::databases::client_key;
 use crate::error::{Error, Result};
 use crate::object::LoadScope;
-use crate::types::value::{Kind as _, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind as _;
 
 /// A flush is dropped if more bytes of keys are written between two pages. Its client has probably left; if not, the flush restarts.
 const WRITTEN_BYTES_MAX: usize = 4 << 20;

@@ -1,6 +1,7 @@
 //! What commands read and change: the databases of a partition, while a round is evaluated.
 
 mod all_keys;
+mod arrivals;
 mod blind;
 mod capacity;
 mod dependent;
@@ -32,7 +33,8 @@ use crate::object::{LoadScope, Object, Source};
 use crate::scripts::Scripts;
 use crate::tasks::TaskResults;
 use crate::types::list::InsertId;
-use crate::types::value::{Kind, Text, Value};
+use crate::types::text::Text;
+use crate::types::value::{Kind, Value};
 
 pub(crate) use all_keys::Databases;
 use blind::Blindness;
@@ -192,6 +194,10 @@ impl<'a> Db<'a> {
     /// Begins a request that does not come from a Redis client.
     pub(crate) fn begin_request(&mut self) {
         (self.access, self.waiting, self.database) = (Access::default(), Waiting::Never, 0);
+    }
+
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.cluster_version)
     }
 
     pub(crate) fn select(&mut self, database: u8) {

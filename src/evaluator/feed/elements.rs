@@ -9,7 +9,8 @@ use sterna_wire::resp::format_float;
 use crate::types::entry_id::EntryId;
 use crate::types::sorted_set::SortedSet;
 use crate::types::stream::{self, History};
-use crate::types::value::{Kind as _, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind as _;
 
 /// An element of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]

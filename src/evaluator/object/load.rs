@@ -92,7 +92,7 @@ pub(super) struct UnreadRange {
     /// Decides which elements are visible. Kept from the first read, because the store's expiry may lag behind the object's.
     pub(super) view: Option<KeyView>,
     /// The unread range. Commands change no item or entry in it, so it does not matter if the store lags.
-    range: ElementRange,
+    pub(super) range: ElementRange,
     /// How many elements the value lacks, if the store has counted them.
     elements: Option<usize>,
     /// The stored names of the members or fields that were read individually. The store may not have their changes yet.

@@ -1,5 +1,6 @@
 //! A key in memory: its value, its expiry, and what has changed since the last round.
 
+mod entries;
 mod fields;
 mod load;
 

@@ -11,7 +11,8 @@ use sterna_core::evaluation::{KeyAnswer, KeyError, KeyRequest};
 
 use crate::db::Db;
 use crate::error::Error;
-use crate::types::value::{Kind, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind;
 
 pub use page::PagePosition;
 

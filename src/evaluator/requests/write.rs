@@ -10,7 +10,7 @@ use super::{Result, check_type, counter, etag, text};
 use crate::db::{Class, Db};
 use crate::types::hash::Hash;
 use crate::types::set::Set;
-use crate::types::value::Text;
+use crate::types::text::Text;
 
 const OVERFLOW: KeyError = KeyError::Denied(Denied::CounterRange);
 

@@ -41,6 +41,11 @@ impl CounterText {
         self.text.is_none() && self.added.is_none()
     }
 
+    /// Whether anything was added to the text.
+    pub(crate) fn has_counter(&self) -> bool {
+        self.added.is_some()
+    }
+
     /// What clients see.
     pub(crate) fn text(&self) -> Bytes {
         if self.fraction.sum() != 0 {
@@ -85,7 +90,7 @@ impl CounterText {
         self.text.as_ref()
     }
 
-    /// Resets the counter before a sketch is added to it.
+    /// Resets the counter before a sketch or a mask is added to it.
     pub(crate) fn restart_counter(&mut self) {
         self.is_reset |= self.added.is_some();
         (self.added, self.delta, self.fraction) = (Some(0), None, Fraction::default());

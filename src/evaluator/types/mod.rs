@@ -1,5 +1,6 @@
 //! The data types of Redis in memory, and how each is stored as records that merge between regions.
 
+mod bitmap;
 mod counter_text;
 pub(crate) mod entry_id;
 mod field_deadlines;
@@ -14,4 +15,5 @@ mod sequence;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;
+pub(crate) mod text;
 pub(crate) mod value;

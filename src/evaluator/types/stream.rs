@@ -265,6 +265,11 @@ impl Stream {
             .map(|((id, _), entry)| (*id, entry))
     }
 
+    /// The entries after a key.
+    pub(crate) fn after(&self, key: EntryKey) -> impl Iterator<Item = (&EntryKey, &Bytes)> {
+        self.entries.range((Bound::Excluded(key), Bound::Unbounded))
+    }
+
     /// The entry with the highest id.
     pub(crate) fn last(&self) -> Option<(EntryId, &Bytes)> {
         let last = self.entries.last_key_value();

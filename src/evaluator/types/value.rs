@@ -4,16 +4,15 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use sterna_core::state::{ElementRange, ElementValue, KeyType};
-use sterna_core::{Addition, Element, KeyChange, Order};
+use sterna_core::{Element, KeyChange, Order};
 
-use super::counter_text::CounterText;
 use super::hash::Hash;
-use super::hyperloglog::Sketch;
 use super::list::{InsertId, List};
 use super::long_names;
 use super::set::Set;
 use super::sorted_set::SortedSet;
 use super::stream::Stream;
+use super::text::Text;
 
 /// What an element takes in the log besides its name and value, in bytes.
 const ELEMENT_BYTES: usize = 4;
@@ -203,141 +202,5 @@ impl Value {
             Self::Stream(_) => Some(usize::MAX),
             Self::String(_) | Self::Hash(_) | Self::Set(_) => None,
         }
-    }
-}
-
-/// A string.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Text {
-    value: CounterText,
-    /// The `HyperLogLog` sketches that regions have added to the string.
-    sketches: Vec<Bytes>,
-    /// Whether `sketches` holds a single sketch that is new since the last round.
-    has_new_sketch: bool,
-    edits: u64,
-}
-
-impl Text {
-    pub(crate) fn get(&self) -> Bytes {
-        self.union().unwrap_or_else(|| self.value.text())
-    }
-
-    /// The union of the sketches and the written text. `None` if there are none, or a text of another kind hides them.
-    fn union(&self) -> Option<Bytes> {
-        match (self.sketches.as_slice(), self.value.base()) {
-            ([], _) => None,
-            ([only], None) => Some(only.clone()),
-            (sketches, base) => {
-                let mut union = Sketch::default();
-                for text in base.into_iter().chain(sketches) {
-                    union.merge(&Sketch::decode(text).ok()?);
-                }
-                Some(union.encode())
-            }
-        }
-    }
-
-    /// Replaces the sketches that this region has seen by one that includes them.
-    pub(crate) fn set_sketch(&mut self, sketch: Bytes) {
-        self.edits += 1;
-        self.value.restart_counter();
-        (self.sketches, self.has_new_sketch) = (vec![sketch], true);
-    }
-
-    /// See [`CounterText::add_up_to`].
-    pub(crate) fn add_up_to(&mut self, sum: Bytes) {
-        self.edits += 1;
-        self.value.add_up_to(sum);
-    }
-
-    pub(crate) fn set(&mut self, text: Bytes) {
-        self.edits += 1;
-        (self.sketches, self.has_new_sketch) = (Vec::new(), false);
-        self.value.set(text);
-    }
-
-    /// The value as an integer, if it is one. 0 for a string that has not been written yet.
-    pub(crate) fn integer(&self) -> Option<i64> {
-        self.value.integer().filter(|_| self.union().is_none())
-    }
-
-    /// Adds to an integer. Returns `None`, and changes nothing, if the value is not an integer or would overflow.
-    pub(crate) fn add(&mut self, delta: i64) -> Option<i64> {
-        self.integer()?;
-        let sum = self.value.add(delta)?;
-        self.edits += 1;
-        Some(sum)
-    }
-}
-
-impl Kind for Text {
-    const TYPE: KeyType = KeyType::String;
-
-    fn of(value: &Value) -> Option<&Self> {
-        let Value::String(text) = value else {
-            return None;
-        };
-        Some(text)
-    }
-
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        let Value::String(text) = value else {
-            return None;
-        };
-        Some(text)
-    }
-
-    fn into_value(self) -> Value {
-        Value::String(self)
-    }
-
-    fn load(&mut self, element: &Element, value: Option<ElementValue>) {
-        match (element, value) {
-            (Element::Value, Some(ElementValue::Bytes(text))) => self.value.load_text(Some(text)),
-            (Element::Value, _) => self.value.load_text(None),
-            (Element::Counter, Some(ElementValue::Added(sum))) => {
-                self.value.load_added(Some(&sum));
-                self.sketches = sum.sketches;
-            }
-            (Element::Counter, _) => {
-                self.value.load_added(None);
-                self.sketches.clear();
-            }
-            _ => {}
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.value.is_absent()
-    }
-
-    fn edits(&self) -> u64 {
-        self.edits
-    }
-
-    fn size(&self) -> usize {
-        self.value.size() + self.sketches.iter().map(Bytes::len).sum::<usize>()
-    }
-
-    fn written(&self) -> usize {
-        let sketch = self.sketches.first().filter(|_| self.has_new_sketch);
-        self.value.written_bytes() + sketch.map_or(0, Bytes::len)
-    }
-
-    fn take_change(&mut self, change: &mut KeyChange) {
-        self.value
-            .take_change(Element::Value, Element::Counter, change);
-        if std::mem::take(&mut self.has_new_sketch)
-            && let Some(sketch) = self.sketches.first()
-        {
-            let addition = Addition::Sketch(sketch.clone()).encode();
-            change.put.push((Element::Counter, addition));
-        }
-    }
-
-    fn copy(&self, _: InsertId) -> Self {
-        let mut copy = Self::default();
-        copy.set(self.get());
-        copy
     }
 }

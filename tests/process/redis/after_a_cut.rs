@@ -60,3 +60,47 @@ async fn a_trim_up_to_the_last_delivered_id_loses_no_event() {
     assert_eq!(us.call(READ), "events 1-1 from eu");
     assert_eq!(us.call("XTRIM events MINID 2-1"), "1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_reader_gets_an_entry_with_a_smaller_id_once() {
+    let mut cluster = launch().await;
+    let (mut us, mut eu) = (cluster.redis("us-1"), cluster.redis("eu-1"));
+
+    cluster.link("cut us eu");
+    eu.ok("XADD log 1 from eu");
+    us.ok("XADD log 2 from us");
+    us.send("XREAD BLOCK 0 STREAMS log 2-0").unwrap();
+    cluster.link("heal");
+    assert_eq!(us.receive(), "log 1-0 from eu");
+
+    cluster.kill(&["us-1"]);
+    cluster.rejoin(&["us-1"]).await;
+    let mut us = cluster.redis("us-1");
+    assert_eq!(us.call("XREAD STREAMS log 2-0"), "log 1-0 from eu");
+
+    let nothing = us.call("XREAD STREAMS missing 0");
+    for last in ["1-0", "$"] {
+        let read = format!("XREAD BLOCK 100 STREAMS log {last}");
+        assert_eq!(us.call(&read), nothing);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_bits_of_both_regions_stay() {
+    let mut cluster = launch().await;
+
+    cluster.link("cut us eu");
+    for (first, node) in ["us-1", "eu-1"].into_iter().enumerate() {
+        let offsets = (first..400).step_by(2);
+        let commands = Vec::from_iter(offsets.map(|it| format!("SETBIT visitors {it} 1")));
+        cluster.redis(node).ok(&commands.join("|"));
+    }
+    cluster.link("heal");
+    cluster.retry("us-1", "verify").await;
+
+    cluster.kill(&["eu-1"]);
+    cluster.rejoin(&["eu-1"]).await;
+    for node in ["us-1", "eu-1"] {
+        assert_eq!(cluster.redis(node).call("BITCOUNT visitors"), "400");
+    }
+}

@@ -320,9 +320,13 @@ impl Sum {
         let reset_of = |sum: &Self| (sum.reset, sum.extra.reset_fraction);
         let reset = reset_of(&self).max(reset_of(&other));
         let mut later = if self.last >= other.last { self } else { other };
+        let new_reset = reset.0.filter(|it| later.reset != Some(*it));
+
         (later.reset, later.extra.reset_fraction) = reset;
         if later.is_reset() {
             later.extra.sketch = None;
+        } else if let Some(reset) = new_reset {
+            later.extra.remove_bits_until(reset.last);
         }
         later
     }

@@ -343,7 +343,7 @@ impl<'a> Elements<'a> {
         self.add_with(element, delta, None, change, store)
     }
 
-    /// Adds an integer to a counter, and perhaps a fraction or a sketch.
+    /// Adds an integer to a counter, and perhaps a fraction, a sketch or bits.
     pub(super) fn add_with(
         &mut self,
         element: Element,
@@ -363,7 +363,7 @@ impl<'a> Elements<'a> {
         let mark = self.mark_of_addition(&key, &sums, change, store)?;
         if let Some(sum) = Self::own_sum(&mut sums, mark, change) {
             if let Some(addition) = addition {
-                sum.extra.add(addition);
+                sum.extra.add(addition, change.dot.number);
             }
             match sum.total.checked_add(delta) {
                 Some(total) => {

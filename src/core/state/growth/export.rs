@@ -11,6 +11,7 @@ use crate::model::tables::{Definition, split_key};
 use crate::state::growth::{CopyPosition, Inheritance, Page, PageQuery, Response, Scan};
 use crate::state::index::names_in;
 use crate::state::merge::partition_span;
+use crate::state::redis::arrivals::{LateEntries, Turn, entry_position};
 use crate::state::tables::all_shards;
 use crate::state::{load_record, names, scan_records};
 use crate::{Element, KeyspaceKind, PartitionId, Read, Record, RecordKey, State, Token, Wall};
@@ -81,10 +82,12 @@ pub(super) fn page(
         to: CopyPosition { journal, scan },
         ..reader.page
     };
+    page.supplement.turns = turns_of(partition, &page.records, store)?;
+
     if page.is_complete() {
         let mut ancestors = progress(partition, store)?.ancestors;
         ancestors.extend(state.origin);
-        page.inheritance = Some(Inheritance {
+        page.supplement.inheritance = Some(Inheritance {
             ancestors,
             shards: all_shards(partition, store)?,
             cache: state.cache.clone(),
@@ -98,6 +101,23 @@ pub(super) fn page(
         page.percent = Token::of(&last.key).leaf_index(partition.range(partitions).1, 100);
     }
     Ok(Some(Box::new(page)))
+}
+
+/// The turns of the late entries among these records.
+fn turns_of(
+    partition: PartitionId,
+    records: &[(RecordKey, Option<Record>)],
+    store: &impl Read,
+) -> Result<Vec<(RecordKey, Turn)>, StoreError> {
+    let mut turns = Vec::new();
+
+    for (key, _) in records {
+        if let Some(position) = entry_position(&key.element) {
+            let turn = LateEntries::of(partition, &key.key).turn_of(position, store)?;
+            turns.extend(turn.map(|it| (key.clone(), it)));
+        }
+    }
+    Ok(turns)
 }
 
 struct Reader<'a, S> {

@@ -3,6 +3,7 @@
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save, with_checksum};
 use crate::state::migrate::Rule;
 use crate::state::partition::PartitionData;
+use crate::state::redis::arrivals::{LateEntries, entry_position};
 use crate::state::tables::Tables;
 use crate::state::{data_model, names};
 use crate::{PartitionId, Read, Record};
@@ -65,7 +66,7 @@ pub(in crate::state) fn import(
     data.garbage_mut().refill(store)?;
     if page.to.scan == Scan::Done && data.garbage().unfinished_table().is_none() {
         progress.catch_up(page);
-        if let Some(inheritance) = &page.inheritance {
+        if let Some(inheritance) = &page.supplement.inheritance {
             data.inherit(inheritance.clone());
             Tables::new(data).inherit_shards(&inheritance.shards, page.read_at, store)?;
             progress.ancestors.clone_from(&inheritance.ancestors);
@@ -98,6 +99,13 @@ fn import_rows(
             data.garbage_mut().add_clear(key, store);
         }
     }
+
+    for (key, turn) in &page.supplement.turns {
+        if let Some(position) = entry_position(&key.element) {
+            LateEntries::of(data.id(), &key.key).note(position, *turn, store)?;
+        }
+    }
+
     data.garbage_mut()
         .sweep_responses(page.responses_until, usize::MAX, store)?;
     for response in &page.responses {

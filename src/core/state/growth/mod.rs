@@ -11,7 +11,8 @@ pub(super) use import::{import, progress};
 pub use journal::Journal;
 pub(super) use journal::RowKey;
 pub use request::{
-    CopyPosition, GrowthData, GrowthRequest, Inheritance, Page, PageQuery, Progress, Response, Scan,
+    CopyPosition, GrowthData, GrowthRequest, Inheritance, Page, PageQuery, Progress, Response,
+    Scan, Supplement,
 };
 
 /// Answers a request to a partition, of `partitions` in its keyspace. The command that it needs must be applied.

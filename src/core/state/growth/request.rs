@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::model::tables::Shard;
-use crate::state::CacheState;
+use crate::state::{CacheState, Turn};
 use crate::{Origin, Record, RecordKey, State, VersionVector, Wall};
 
 /// A request to the leader of a parent or a child. It is answered like a linearizable read.
@@ -116,9 +116,18 @@ pub struct Page {
     pub responses: Vec<Response>,
     /// The parent forgets the responses that had expired by then. Its journal does not say so.
     pub responses_until: Wall,
-    /// Seals a child. Only a [complete](Self::is_complete) page has it.
-    #[serde(with = "with_shards")]
+    /// What only some pages have.
+    pub supplement: Supplement,
+}
+
+/// The end of a [`Page`].
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "SupplementForm", into = "SupplementForm")]
+pub struct Supplement {
+    /// Seals a child. Only a [complete](Page::is_complete) page has it.
     pub inheritance: Option<Inheritance>,
+    /// The turns of the late entries among the records.
+    pub turns: Vec<(RecordKey, Turn)>,
 }
 
 impl Page {
@@ -155,28 +164,43 @@ pub struct Inheritance {
     pub shards: Vec<Shard>,
 }
 
-/// Encodes an inheritance without shards as cluster version 8 does.
-mod with_shards {
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+/// A supplement in the oldest form that can express it.
+#[derive(Serialize, Deserialize)]
+enum SupplementForm {
+    Empty,
+    Inheritance(Inheritance),
+    /// Since cluster version 9.
+    WithShards(Option<Inheritance>, Vec<Shard>),
+    /// Since cluster version 12. Only tables have shards, and only Redis keys have turns.
+    WithTurns(Option<Inheritance>, Vec<(RecordKey, Turn)>),
+}
 
-    use super::{Inheritance, Shard};
-    use crate::model::codec::ExtendedOption;
-
-    pub(super) fn serialize<S: Serializer>(
-        inheritance: &Option<Inheritance>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        let shards = inheritance.as_ref().map(|it| &it.shards);
-        ExtendedOption::of(inheritance.as_ref(), shards.filter(|it| !it.is_empty())).serialize(to)
+impl From<Supplement> for SupplementForm {
+    fn from(Supplement { inheritance, turns }: Supplement) -> Self {
+        match inheritance {
+            _ if !turns.is_empty() => Self::WithTurns(inheritance, turns),
+            None => Self::Empty,
+            Some(inheritance) if inheritance.shards.is_empty() => Self::Inheritance(inheritance),
+            Some(mut inheritance) => {
+                let shards = std::mem::take(&mut inheritance.shards);
+                Self::WithShards(Some(inheritance), shards)
+            }
+        }
     }
+}
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Inheritance>, D::Error> {
-        let (inheritance, shards) =
-            ExtendedOption::<Inheritance, Vec<Shard>>::deserialize(from)?.split();
-        let shards = shards.unwrap_or_default();
-        Ok(inheritance.map(|it| Inheritance { shards, ..it }))
+impl From<SupplementForm> for Supplement {
+    fn from(form: SupplementForm) -> Self {
+        let (inheritance, turns) = match form {
+            SupplementForm::Empty => (None, Vec::new()),
+            SupplementForm::Inheritance(inheritance) => (Some(inheritance), Vec::new()),
+            SupplementForm::WithShards(inheritance, shards) => {
+                let inheritance = inheritance.map(|it| Inheritance { shards, ..it });
+                (inheritance, Vec::new())
+            }
+            SupplementForm::WithTurns(inheritance, turns) => (inheritance, turns),
+        };
+        Self { inheritance, turns }
     }
 }
 

@@ -9,6 +9,7 @@ use crate::state::garbage::sweep_cost;
 use crate::state::growth::RowKey;
 use crate::state::key_names::stored_deadlines;
 use crate::state::live::{live_bytes, stored_live_bytes};
+use crate::state::redis::arrivals::forget_if_replaced;
 use crate::state::redis::fields::index::index_field_deadlines;
 use crate::state::tables::Tables;
 use crate::state::{LiveSize, hash, load_record, names};
@@ -44,6 +45,11 @@ impl PartitionData {
         let before = store.get(ColumnFamily::Records, &name)?;
         let after = record.map(|record| encode_value(ColumnFamily::Records, &name, record));
         let derived_from = (self.partition.kind() == KeyspaceKind::Tables).then(|| before.clone());
+
+        if let Some(before) = &before {
+            forget_if_replaced(self.partition, key, before, record, store)?;
+        }
+
         let row = RowChange {
             name,
             before,

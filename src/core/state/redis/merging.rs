@@ -8,7 +8,7 @@ use crate::model::store::{Span, Store, StoreError, continue_if};
 use crate::state::migrate::Rule;
 use crate::state::record_merge::{Arrival, Merged, RecordMerge, for_each_writer};
 use crate::state::{State, scan_records};
-use crate::{Coverage, Dot, Element, Read, RecordKey, Wall};
+use crate::{Coverage, Dot, Element, Feature, Read, RecordKey, Wall};
 
 use super::cleared_sums::clear_of_sums;
 use super::deadlines::{due_at, siblings_of};
@@ -147,7 +147,16 @@ impl RedisKeys<'_> {
             _ => false,
         };
 
+        let is_late = Feature::ArrivalOrder.is_in(self.data.state().cluster_version)
+            && merging
+                .arrivals
+                .is_late(self.data, key, theirs.as_ref(), store)?;
+
         let merged = self.merge_under_clear(key, theirs.clone(), merging, store)?;
+
+        if is_late && merged.has_changed && merged.is_live {
+            merging.arrivals.note(self.partition, key, store)?;
+        }
 
         // Keys that do not exist are deleted, too, and lose their expiries and births. Clients are not notified of that.
         let is_visible = match (&key.element, theirs) {

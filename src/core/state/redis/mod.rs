@@ -1,5 +1,6 @@
 //! The rules that make one Redis key of many records. `docs/internals/key-life.md` states them.
 
+pub(super) mod arrivals;
 pub(super) mod cache;
 pub(super) mod candidates;
 pub(super) mod change;

@@ -773,7 +773,7 @@ fn a_child_loses_the_records_that_its_parent_trims() {
         for _ in 0..10 {
             let mut import = parent.page_for(&child);
             if let Command::Import(page) = &mut import {
-                page.inheritance = None;
+                page.supplement.inheritance = None;
             }
             child.apply(&import);
         }

@@ -20,7 +20,8 @@ use crate::databases::{NOTIFY_SETTING, is_internal};
 use crate::error::Result;
 use crate::object::LoadScope;
 use crate::sizes::Share;
-use crate::types::value::{Kind as _, Text};
+use crate::types::text::Text;
+use crate::types::value::Kind as _;
 
 pub(super) use background::WrittenKey;
 use background::{Cursor, ExpiryEvents};

@@ -1,6 +1,8 @@
 //! Tests the evaluator together with the state machine.
 #![cfg(test)]
 
+mod arrivals;
+mod bits;
 mod cleared_sums;
 mod contention;
 mod costs;

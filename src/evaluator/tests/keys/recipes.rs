@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 use sterna_evaluator::Sizes;
 
+use crate::arrivals::Reader;
 use crate::large::NOW;
 use crate::region::Region;
 
@@ -165,5 +166,56 @@ fn a_cart_that_each_request_renews_has_the_items_that_one_redis_has() {
         let items = |reply: String| BTreeSet::from_iter(reply.split(' ').map(str::to_owned));
         let found = items(world.settled("SMEMBERS cart"));
         assert_eq!(found, items(single.run(world.now, "SMEMBERS cart")));
+    });
+}
+
+#[test]
+fn a_bitmap_has_all_visitors_since_it_was_last_deleted() {
+    World::for_each(|world| {
+        let mut visitors = BTreeSet::new();
+
+        for visitor in 0..STEPS {
+            let region = world.step();
+            if world.rng.u8(..15) == 0 {
+                // Those that the region has not heard of count as later.
+                visitors.retain(|it| world.run(region, &format!("GETBIT k {it}")) == "0");
+                world.run(region, "DEL k");
+            } else {
+                world.run(region, &format!("SETBIT k {visitor} 1"));
+                visitors.insert(visitor);
+            }
+        }
+
+        assert_eq!(world.settled("BITCOUNT k"), visitors.len().to_string());
+        for visitor in visitors {
+            assert_eq!(world.run(0, &format!("GETBIT k {visitor}")), "1");
+        }
+    });
+}
+
+#[test]
+fn the_reader_of_an_event_log_in_each_region_gets_each_event_once() {
+    World::for_each(|world| {
+        let mut readers = [(); 3].map(|()| Reader::new());
+        let mut added = Vec::new();
+
+        for _ in 0..3 * STEPS {
+            let region = world.step();
+            if world.rng.bool() {
+                added.push(world.run(region, "XADD k * f v"));
+            } else {
+                let count = world.rng.usize(1..4);
+                readers[region].read(&mut world.regions[region], world.now, count);
+            }
+        }
+
+        assert_eq!(world.settled("XLEN k"), added.len().to_string());
+        added.sort();
+        for (mut reader, region) in readers.into_iter().zip(&mut world.regions) {
+            while reader.read(region, world.now, 2) {}
+
+            reader.ids.sort();
+            assert_eq!(reader.ids, added);
+        }
     });
 }

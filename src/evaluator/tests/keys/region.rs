@@ -12,15 +12,16 @@ use sterna_core::evaluation::{
     WatchedKey,
 };
 use sterna_core::node::{Applier, Harm, RecentClaims, SnapshotCursor, StoreOp, snapshot_chunk};
+use sterna_core::state::growth::{self, CopyPosition, GrowthData, GrowthRequest, Scan};
 use sterna_core::state::{
-    Collision, Inbound, Inspection, KeyTime, LiveSize, Records, StagingLimits, StagingMode,
-    Sweepable, audit, feed, feed_with_cursor, inspect,
+    Collision, Inbound, Inspection, KeyTime, LateEntries, LiveSize, Records, StagingLimits,
+    StagingMode, Sweepable, Turn, audit, feed, feed_with_cursor, inspect,
 };
 use sterna_core::{
     CLUSTER_VERSION, CLUSTER_VERSION_MIN, ColumnFamily, Command, CursorQuery, Eviction, FeedAnswer,
-    FeedCursor, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, Memory, Origin, PageQuery,
+    FeedCursor, FeedExpiry, FeedPosition, FeedQuery, KeyspaceId, Memory, Order, Origin, PageQuery,
     PartitionId, RecordKey, RegionId, Reply, Rules, StateMachine, Time, Timestamp, Token, Wall,
-    Write, WriteOp,
+    Write, WriteOp, codec,
 };
 use sterna_evaluator::{Evaluator, Sizes, change_record_of, commands_of};
 use sterna_wire::change_record::ChangeRecord;
@@ -175,6 +176,44 @@ impl Region {
             has_ordered_lists: self.has_ordered_lists,
             ..Self::open(self.partition, self.origin, store, sizes)
         }
+    }
+
+    /// The child of a growth that has got all keys of this region. Its pages are encoded, as on their way.
+    pub(crate) fn grown(&self) -> Self {
+        let mut parent = self.copy();
+        parent.apply(&Command::Journal {
+            epoch: 1,
+            after: Some(0),
+        });
+        let mut child =
+            Self::with_version(self.partition, REGIONS[0], Sizes::DEFAULT, CLUSTER_VERSION);
+
+        let mut from = CopyPosition::default();
+        while from.scan != Scan::Done {
+            let export = GrowthRequest::Export(growth::PageQuery {
+                stage: 1,
+                from,
+                share_bytes: 10_000,
+            });
+            let answer = growth::answer(self.partition, 1, export, Wall(0), &parent.records());
+            let Ok(GrowthData::Page(Some(page))) = answer else {
+                panic!("{answer:?}");
+            };
+
+            from = page.to.clone();
+            let sent = codec::encode(0, &Command::Import(page));
+            child.apply(&codec::decode(0, &sent).unwrap());
+        }
+        child
+    }
+
+    /// How many entries of a stream it has noted as late.
+    pub(crate) fn late_entries(&self, key: &str) -> usize {
+        let late = LateEntries::of(self.partition, key.as_bytes());
+        let all = Turn::of(0)..=Turn::MAX;
+
+        let found = late.within(&all, Order::Ascending, usize::MAX, &self.store);
+        found.unwrap().len()
     }
 
     /// What the console shows of a key.

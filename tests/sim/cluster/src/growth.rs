@@ -305,7 +305,7 @@ impl Simulation {
         }
         if let (Some((_, Some(parent))), Operation::Growth(_, what)) = (worker, &request.operation)
             && let GrowthRequest::Import(page) = &**what
-            && let Some(inheritance) = &page.inheritance
+            && let Some(inheritance) = &page.supplement.inheritance
         {
             self.growths.seals.push((
                 parent,

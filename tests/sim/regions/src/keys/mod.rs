@@ -9,6 +9,7 @@ mod history;
 mod lives;
 mod nothing_lost;
 mod old_entries;
+mod readers;
 mod regions;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! Writes of which none may be lost between regions: entries for a group of consumers, elements of a `HyperLogLog`, and increments by
-//! fractions. Consumers acknowledge and delete some of their entries, and die with the others. Those of a second stream trim it up to
+//! Writes of which none may be lost between regions: entries for a group of consumers, elements of a `HyperLogLog`, bits, and
+//! increments by fractions. Consumers acknowledge and delete some of their entries, and die with the others. Those of a second stream trim it up to
 //! their last id. And no push to a list may be torn.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,15 +12,16 @@ use sterna_core::{CLUSTER_VERSION, Memory, RegionId};
 use crate::network::{Network, Output, SimResult, settings};
 
 use super::client::{self, Kind, PARTITION};
+use super::readers::{self, Readers};
 use super::regions::{Answered, Regions};
 use super::view::{Replies, Words, words};
 use super::{Plan, step};
 
-/// The commands, between which `;` stands. `V` is a new text, `C` a consumer, and `X` an increment.
+/// The commands, between which `;` stands. `V` is a new text, `N` a new number, `C` a consumer, and `X` an increment.
 const FORMS: &str = "XADD s * f V;XADD s * f V;XADD s * f V;XADD s * f V;XREADGROUP GROUP g C COUNT 1 STREAMS s >;\
     XREADGROUP GROUP g C COUNT 9 STREAMS s >;XREADGROUP GROUP g C STREAMS s >;XAUTOCLAIM s g C 0 0 COUNT 3;PFADD h V V V;\
     INCRBYFLOAT c X;HINCRBYFLOAT d f X;ZINCRBY z X f;XADD t * f V;XADD t * f V;XREADGROUP GROUP g C COUNT 2 NOACK STREAMS t >;\
-    EVAL TRIM 1 t;RPUSH l V V V;LPUSH l V V";
+    EVAL TRIM 1 t;RPUSH l V V V;LPUSH l V V;SETBIT b N 1;SETBIT b N 1;XADD u * f V;XADD u * f V";
 /// Trims a stream up to the `last-delivered-id` of its group.
 const TRIM: &str =
     "return redis.call('XTRIM', KEYS[1], 'MINID', redis.call('XINFO', 'GROUPS', KEYS[1])[1][8])";
@@ -40,6 +41,7 @@ struct Clients {
     delivered: Vec<(String, String)>,
     processed: BTreeSet<String>,
     elements: Words,
+    bits: usize,
     /// The items of each push, in their order in the list.
     pushes: Vec<Words>,
     sums: BTreeMap<String, f64>,
@@ -73,14 +75,21 @@ pub(super) fn run(seed: u64, output: Output) -> SimResult {
         region.skew = rng.i64(-200_000..=200_000);
     }
     let mut clients = Clients::default();
+    let mut readers = ["s", "t", readers::WHOLE].map(Readers::of);
     for _ in 0..steps {
         step(&mut regions, &mut |rng| clients.draw(rng), Plan::Concurrent)?;
         clients.take_replies(&mut regions)?;
+        for of_stream in &mut readers {
+            of_stream.read(&mut regions)?;
+        }
     }
     regions.calm()?;
     clients.take_replies(&mut regions)?;
+    for of_stream in &mut readers {
+        of_stream.check(&mut regions)?;
+    }
     clients.check(&mut regions)?;
-    call(&mut regions, RegionId(1), "DEL s t l h c d z")?;
+    call(&mut regions, RegionId(1), "DEL s t u l h b c d z")?;
     regions.judge().map(drop)
 }
 
@@ -99,6 +108,10 @@ impl Clients {
                 "V" => {
                     self.texts += 1;
                     format!("v{}", self.texts)
+                }
+                "N" => {
+                    self.texts += 1;
+                    self.texts.to_string()
                 }
                 "TRIM" => TRIM.to_owned(),
                 "C" => format!("c{}", rng.u8(0..3)),
@@ -139,6 +152,8 @@ impl Clients {
             return;
         };
         match name.as_str() {
+            "SETBIT" => self.bits += 1,
+            "XADD" if arguments.first().is_some_and(|it| it == readers::WHOLE) => {}
             "XADD" => self.added.extend(arguments.last().cloned()),
             "XREADGROUP" | "XAUTOCLAIM" => {
                 let needs_ack = !arguments.iter().any(|it| it == "NOACK");
@@ -196,6 +211,7 @@ impl Clients {
                 "K9: the HyperLogLog is {found:?}, not {expected:?}"
             ));
         }
+        self.check_bits(regions)?;
         self.check_pushes(regions)?;
         self.delivered.clear();
         let last = regions.network.any_region();
@@ -212,6 +228,16 @@ impl Clients {
             )),
             None => Ok(()),
         }
+    }
+
+    fn check_bits(&self, regions: &mut Regions) -> SimResult {
+        let reply = regions.ask_all(&[words("BITCOUNT b")])?;
+        let (found, set) = (Replies::new(&reply).next()?.concat(), self.bits);
+
+        if found == set.to_string() {
+            return Ok(());
+        }
+        Err(format!("K3: the bitmap has {found} of {set} bits"))
     }
 
     fn check_pushes(&self, regions: &mut Regions) -> SimResult {

@@ -176,7 +176,7 @@ impl Regions {
         self.commit_all(id)
     }
 
-    fn time(&mut self, id: RegionId) -> SimResult<KeyTime> {
+    pub(super) fn time(&mut self, id: RegionId) -> SimResult<KeyTime> {
         let clock = self.network.clock(id)?;
         let state = self.network.region(id)?.machine.state();
         Ok(KeyTime::new(clock, state, Settings::default().max_offset))
