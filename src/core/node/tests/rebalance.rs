@@ -134,13 +134,15 @@ fn a_partition_that_waits_to_leave_all_its_nodes_serves_everywhere() {
     }
 }
 
-/// The new replica has learned of its group from a node that the second change takes away, too.
+/// The replica has a log from an earlier change, but is no member any more.
 #[test]
-fn so_it_does_at_a_node_that_has_waited_since_an_earlier_change() {
+fn so_it_does_at_a_node_that_has_had_the_partition_before() {
     let mut cluster = Cluster::new(&[A, B, C]);
-    cluster.move_to(&[A, D, F]);
+    cluster.move_to(&[A, B, D]);
     cluster.start(D);
-    cluster.advance(5 * SECOND);
+    cluster.advance(10 * SECOND);
+    cluster.move_to(&[A, B, C]);
+    cluster.advance(10 * SECOND);
 
     cluster.move_to(&[D, E, F]);
     cluster.start(E);
