@@ -222,9 +222,9 @@ def busy_repair(options: Options) -> Figures:
 
 
 def reveal(options: Options) -> Figures:
-    """1,000 Mbit/s; the first key of a backlog is also its last, so all must be shown at once; no limit on the wait"""
+    """1,000 Mbit/s; the first key of a backlog is also its last, so all must be shown at once"""
     for count, size in [(10_000, 25_000), (200_000, 1_000), (1_000_000, 100)]:
-        with WanCluster(options.binary, options.nodes, limits={"reveal_wait_ms": 600_000}) as cluster:
+        with WanCluster(options.binary, options.nodes) as cluster:
             cluster.relay.shape(rtt_ms=20, mbit=1000)
             writer = Writer(cluster)
             cluster.cut()
@@ -246,7 +246,7 @@ def reveal(options: Options) -> Figures:
 
             name = f"{count} values of {size} bytes"
             yield Figure(f"{name}: of the first and the last, shown together", sum(map(bool, shown)), at_least=2)
-            yield Figure(f"{name}: longest wait of a client, s", longest_s)
+            yield Figure(f"{name}: longest wait of a client, s", longest_s, at_most=1.5)
             yield Figure(f"{name}: receiver's memory, MB", peak_memory_mb(cluster, "b"))
 
 

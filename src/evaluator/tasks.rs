@@ -87,7 +87,11 @@ pub(crate) fn evaluate(
         let changes = db.changes();
         let result = match task {
             Task::Commands { batch, .. } | Task::LoggedCommands { batch, .. } => {
-                runner.run_prefix(db, batch)?
+                let result = runner.run_prefix(db, batch)?;
+                if let Evaluated::Deferred(Awaited::Bucket(_)) = result {
+                    db.want_keys_of(batch);
+                }
+                result
             }
             Task::Key(request) => runner.request(db, request)?,
             // Routing refuses these in a Redis keyspace.

@@ -42,6 +42,7 @@ pub(crate) fn round_of(tasks: Vec<Task>) -> EvalRound {
         changed: None,
         applied: 0,
         merged: Vec::new(),
+        unmerged: None,
         cancelled: Vec::new(),
         earliest_expiry: Wall(0),
         sweep: None,

@@ -201,6 +201,7 @@ pub(super) fn increment_round(key: String) -> Box<EvalRound> {
         changed: Some(Vec::new()),
         applied: 0,
         merged: Vec::new(),
+        unmerged: None,
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

@@ -70,6 +70,8 @@ pub enum Feature {
     ArrivalOrder,
     /// A keyspace has causal order, unless it is a cache or says otherwise.
     CausalByDefault,
+    /// A large backlog is revealed key by key, so no request needs to see a part of it, or to wait for all of it.
+    RevealsByKey,
 }
 
 impl Feature {
@@ -105,6 +107,7 @@ impl Feature {
             | Self::BitMasks
             | Self::ArrivalOrder
             | Self::CausalByDefault
+            | Self::RevealsByKey
             | Self::QuestionLane => 12,
         }
     }

@@ -33,7 +33,7 @@ pub struct Limits {
     pub log_bytes_max: u64,
     /// The greatest backlog of a partition that is staged until it is whole. `None` for [`Limits::STAGED_BYTES_MAX`].
     pub staged_bytes_max: Option<u64>,
-    /// How long clients wait while such a backlog is merged. `None` for [`Limits::REVEAL_WAIT`].
+    /// At cluster version 11: how long clients wait while such a backlog is merged. `None` for [`Limits::REVEAL_WAIT`].
     pub reveal_wait: Option<Duration>,
     /// Whether nodes compress what they send to other zones of their region, if the topology file says so. By default they do.
     pub compress_between_zones: Option<bool>,
@@ -63,8 +63,8 @@ impl Limits {
     pub const KEY_BYTES_MAX: usize = 8 << 10;
     /// The maximum of [`Limits::requests_max`].
     pub const REQUESTS_MAX: usize = 1 << 20;
-    /// The default of [`Limits::staged_bytes_max`].
-    pub const STAGED_BYTES_MAX: u64 = 256 << 20;
+    /// The default of [`Limits::staged_bytes_max`]. In practice, the free space of the disk is the limit.
+    pub const STAGED_BYTES_MAX: u64 = 1 << 40;
     /// The default of [`Limits::reveal_wait`]. It is below the default timeout of each protocol.
     pub const REVEAL_WAIT: Duration = Duration::from_millis(1_500);
     /// The default of [`Limits::changes_kept`].

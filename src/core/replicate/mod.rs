@@ -95,11 +95,11 @@ pub struct Settings {
     pub outline_bytes_min: usize,
     /// How many such records a node remembers for each other region. They take about 30 bytes each.
     pub outlines_max: usize,
-    /// A backlog of up to this many bytes is staged until it is whole.
-    pub staged_bytes_max: u64,
-    /// One command merges about this many staged bytes. If a whole state takes more, clients wait for the last command.
+    /// A backlog of up to this many bytes is staged until it is whole. `None` for the default of the cluster version.
+    pub staged_bytes_max: Option<u64>,
+    /// One command merges about this many staged bytes. A larger whole state takes several.
     pub reveal_step_bytes: u64,
-    /// They wait for so long at most.
+    /// At cluster version 11, all clients wait for the last of these, but for so long at most.
     pub reveal_wait: Duration,
     /// How long changes are kept for readers of the change feed, if the log does not become too large.
     pub changes_kept: Duration,
@@ -130,7 +130,7 @@ impl Default for Settings {
             truncate_bytes_min: 1 << 20,
             outline_bytes_min: 256,
             outlines_max: 2_000_000,
-            staged_bytes_max: Limits::STAGED_BYTES_MAX,
+            staged_bytes_max: None,
             reveal_step_bytes: 512 << 10,
             reveal_wait: Limits::REVEAL_WAIT,
             changes_kept: Duration::ZERO,

@@ -43,7 +43,7 @@ impl Replicator {
     pub(super) fn oversized_entry(&self, origin: Origin, state: &State) -> Option<u64> {
         // An entry near the size of a batch is not worth a scan.
         let bytes_max = self
-            .staged_bytes_max()
+            .staged_bytes_max(state)
             .max(2 * self.settings.entry_bytes_max as u64);
         let upto = state.staging.incomplete_above(origin, bytes_max)?;
 

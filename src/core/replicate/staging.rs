@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::state::{Command, Inbound, Queue, StagingLimits, StagingMode, State, Step};
-use crate::{Dot, Duration, Limits, Origin, Time, VersionVector};
+use crate::{Dot, Duration, Feature, Limits, Origin, Time, VersionVector};
 
 use super::sources::is_current;
 use super::{Effect, Replicator};
@@ -13,6 +13,8 @@ use super::{Effect, Replicator};
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A new region that has its data waits this long for a whole state. Under overload, none may come.
 const WHOLE_STATE_WAIT: Duration = Duration::from_secs(30);
+/// The default limit at cluster version 11, which could not show a larger backlog as a whole anyway.
+const EARLIER_STAGED_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a new region refuses clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -114,7 +116,7 @@ impl Replicator {
         }
 
         let since = self.staging.revealing_since.unwrap_or(now);
-        self.staging.revealing_since = stored.is_revealing().then_some(since);
+        self.staging.revealing_since = stored.holds_up_all().then_some(since);
 
         let mut is_stuck = false;
         if now.since(self.staging.checked_at) >= CHECK_EVERY && !stored.is_merging() {
@@ -132,7 +134,7 @@ impl Replicator {
     }
 
     fn next_step(&self, now: Time, is_stuck: bool, state: &State) -> Option<Step> {
-        // A region stays available, however large its backlog was.
+        // At cluster version 11, a region stays available only by showing the rest of a large backlog while it is merged.
         let revealing_for = self.staging.revealing_since.map(|since| now.since(since));
         if revealing_for
             .is_some_and(|time| time >= self.settings.reveal_wait || self.staging.is_urgent)
@@ -144,7 +146,7 @@ impl Replicator {
         }
 
         // An overflow must not show what can never become whole.
-        let is_full = state.staging.bytes() > self.staged_bytes_max();
+        let is_full = state.staging.bytes() > self.staged_bytes_max(state);
         if is_full
             && state
                 .awaited()
@@ -164,17 +166,29 @@ impl Replicator {
 
     fn staging_mode(&self) -> StagingMode {
         StagingMode {
-            may_stage: self.staged_bytes_max() > 0,
+            may_stage: self.may_stage(),
             is_filling: self.is_filling(),
             is_causal: self.staging.is_causal,
         }
     }
 
-    pub(super) fn staged_bytes_max(&self) -> u64 {
-        if self.staging.filling == Filling::LacksData || self.staging.is_space_low {
+    fn may_stage(&self) -> bool {
+        self.staging.filling != Filling::LacksData
+            && !self.staging.is_space_low
+            && self.settings.staged_bytes_max != Some(0)
+    }
+
+    pub(super) fn staged_bytes_max(&self, state: &State) -> u64 {
+        if !self.may_stage() {
             return 0;
         }
-        self.settings.staged_bytes_max
+
+        let default = if Feature::RevealsByKey.is_in(state.cluster_version) {
+            Limits::STAGED_BYTES_MAX
+        } else {
+            EARLIER_STAGED_BYTES_MAX
+        };
+        self.settings.staged_bytes_max.unwrap_or(default)
     }
 
     /// Whether clients see only a part of some changes, whose rest is on its way.
@@ -206,7 +220,7 @@ impl Replicator {
 
     /// Staged batches wait for a region that is away, unless they exceed the limit, or hold up an earlier state that a relay has.
     fn check_stuck(&mut self, now: Time, state: &State) -> bool {
-        let is_full = state.staging.bytes() > self.staged_bytes_max();
+        let is_full = state.staging.bytes() > self.staged_bytes_max(state);
         let in_the_way = state.awaited().filter(|(queue, _)| {
             is_full || matches!(queue, Queue::Log(origin) if self.has_more(now, *origin, state))
         });

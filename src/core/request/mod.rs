@@ -2,6 +2,7 @@
 
 pub(crate) mod attempt;
 pub mod evaluation;
+mod reach;
 
 use std::fmt;
 use std::str::FromStr;

@@ -116,8 +116,8 @@ pub use redis::view::{
 };
 pub use scan::{ScanBatch, ScanCursor, ScanProgress, ScanQuery};
 pub use slices::ScannedSlices;
-pub(crate) use staging::needs_of_repair;
-pub use staging::{Inbound, Queue, Staging, StagingLimits, StagingMode, Step};
+pub use staging::{Bucket, Inbound, Queue, Staging, StagingLimits, StagingMode, Step, Unmerged};
+pub(crate) use staging::{Reach, needs_of_repair};
 pub use survey::TrimSurvey;
 pub use wipe::ReplicaWipe;
 pub use write_op::{Condition, Denied, Etag, IdempotencyKey, Write, WriteOp, Written};
@@ -161,11 +161,7 @@ pub struct State {
 impl State {
     /// Loads the state of a partition.
     pub fn load(partition: PartitionId, store: &(impl Read + ?Sized)) -> Result<Self, StoreError> {
-        let mut state = Self::load_main_row(partition, store)?;
-        if !state.coverage.applied.includes(&state.ahead) {
-            state.staging = Staging::load(partition, store)?;
-        }
-
+        let state = Self::load_shown(partition, store)?;
         let live = LiveSize::load(partition, store)?;
         let cache = CacheState::load(partition, store)?;
         Ok(Self {
@@ -173,6 +169,18 @@ impl State {
             cache,
             ..state
         })
+    }
+
+    /// Reads the state without `live` and `cache`. That is enough for [`State::shown`].
+    pub(crate) fn load_shown(
+        partition: PartitionId,
+        store: &(impl Read + ?Sized),
+    ) -> Result<Self, StoreError> {
+        let mut state = Self::load_main_row(partition, store)?;
+        if !state.coverage.applied.includes(&state.ahead) {
+            state.staging = Staging::load(partition, store)?;
+        }
+        Ok(state)
     }
 
     /// Reads the state without `staging`, `live` and `cache`, which take a lookup each.

@@ -38,7 +38,7 @@ impl TrimSurvey {
         };
 
         let state = State::load(partition, store)?;
-        let applied = &state.coverage.applied;
+        let applied = state.shown_in(key);
         if applied.len() <= 1 && applied.includes(&state.ahead) {
             // The changes of a single origin are never concurrent.
             return Ok(survey);

@@ -145,7 +145,7 @@ fn a_write_without_context_replaces_nothing() {
 fn a_clear_covers_what_came_early() {
     let mut cluster = Cluster::new(&[US, EU], LWW);
     cluster.settings.page_bytes_max = 1;
-    cluster.settings.staged_bytes_max = 0;
+    cluster.settings.staged_bytes_max = Some(0);
     cluster.elect(US);
     cluster.elect(EU);
     cluster.cut(US, EU);

@@ -106,7 +106,7 @@ fn a_scan_replaces_the_parts_of_a_truncated_entry() {
 #[test]
 fn a_scan_replaces_parts_that_exceed_the_limit_of_staging() {
     let mut cluster = half_sent();
-    cluster.settings.staged_bytes_max = 1_500_000;
+    cluster.settings.staged_bytes_max = Some(1_500_000);
     cluster.elect(EU);
 
     cluster.hop_until(|it| {

@@ -642,7 +642,7 @@ fn the_first_region_to_answer_after_a_cut_is_not_asked_to_relay() {
 #[test]
 fn a_set_that_is_cleared_while_a_scan_is_in_it_does_not_stay_in_part() {
     let mut cluster = connected(&[US, EU]);
-    cluster.settings.staged_bytes_max = 0;
+    cluster.settings.staged_bytes_max = Some(0);
     cluster.elect(EU);
     cluster.settings.page_bytes_max = 1_000;
     cluster.settings.pages_in_flight_max = 1;

@@ -1,17 +1,21 @@
 //! A region that catches up shows only states that have existed.
 
-use super::streams::connected;
 use super::*;
-use crate::Duration;
+use crate::{CLUSTER_VERSION_MIN, Duration};
 
 const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Regions whose batches have one transaction each.
 fn bank(ids: &[RegionId], staged_bytes_max: u64) -> Cluster {
-    let mut cluster = connected(ids);
+    bank_at(CLUSTER_VERSION, ids, staged_bytes_max)
+}
+
+fn bank_at(cluster_version: u16, ids: &[RegionId], staged_bytes_max: u64) -> Cluster {
+    let mut cluster = Cluster::at_version(ids, LWW, cluster_version);
+    cluster.run(1);
     cluster.settings.page_bytes_max = 1;
     cluster.settings.pages_in_flight_max = 2;
-    cluster.settings.staged_bytes_max = staged_bytes_max;
+    cluster.settings.staged_bytes_max = Some(staged_bytes_max);
     for &id in ids {
         cluster.elect(id);
     }
@@ -134,9 +138,24 @@ fn a_region_makes_visible_progress_under_lasting_overload() {
 }
 
 #[test]
-fn clients_wait_for_a_reveal_only_as_long_as_the_limit_says() {
+fn a_reveal_shows_no_part_however_long_it_takes_and_leaves_no_rows() {
+    let mut cluster = bank(&[US, EU], u64::MAX);
+    cluster.settings.reveal_step_bytes = 1;
+    cluster.settings.reveal_wait = Duration::ZERO;
+    cluster.elect(EU);
+    cluster.region(EU).replicator.set_urgent(true);
+    cluster.transfer(US, 20);
+    cluster.run(5);
+
+    assert!(cluster.has_converged());
+    assert!(!cluster.was_torn);
+    assert_eq!(cluster.stored_sizes(EU, ColumnFamily::Logs, b"w"), []);
+}
+
+#[test]
+fn at_version_11_clients_wait_for_a_reveal_only_as_long_as_the_limit_says() {
     for wait in [Duration::ZERO, Duration::MAX] {
-        let mut cluster = bank(&[US, EU], u64::MAX);
+        let mut cluster = bank_at(CLUSTER_VERSION_MIN, &[US, EU], u64::MAX);
         cluster.settings.reveal_step_bytes = 1;
         cluster.settings.reveal_wait = wait;
         cluster.elect(EU);
@@ -149,9 +168,9 @@ fn clients_wait_for_a_reveal_only_as_long_as_the_limit_says() {
 }
 
 #[test]
-fn a_short_timeout_ends_the_wait_unless_the_limit_was_raised() {
+fn at_version_11_a_short_timeout_ends_the_wait_unless_the_limit_was_raised() {
     for (wait, gives_way) in [(crate::Limits::REVEAL_WAIT, true), (Duration::MAX, false)] {
-        let mut cluster = bank(&[US, EU], u64::MAX);
+        let mut cluster = bank_at(CLUSTER_VERSION_MIN, &[US, EU], u64::MAX);
         cluster.settings.reveal_step_bytes = 1;
         cluster.settings.reveal_wait = wait;
         cluster.elect(EU);

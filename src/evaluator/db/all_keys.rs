@@ -37,6 +37,7 @@ impl Db<'_> {
     /// The numbers of keys: those in the store, corrected for what has expired or is not applied yet. `None` if only a listing can tell.
     pub(crate) fn census(&mut self) -> Result<Option<Census>> {
         self.check_all_keys()?;
+        self.check_all_merged()?;
         let (time, store) = (self.source.time, self.source.store);
         // A cache hides a collection until all of its creation has arrived.
         let may_hide = !self.source.gaps.is_empty() && self.life.is_cache;
@@ -78,6 +79,7 @@ impl Db<'_> {
     /// Deletes some keys of the current database, or of all. Returns whether there may be more.
     pub(crate) fn clear(&mut self, databases: Databases) -> Result<bool> {
         self.check_all_keys()?;
+        self.check_all_merged()?;
         self.cache.jobs.check_unlocked(|_| true)?;
         self.check_flush_is_first()?;
         let database = (databases == Databases::Current).then_some(self.database);
@@ -195,6 +197,11 @@ impl Db<'_> {
         limit: usize,
     ) -> Result<(Vec<KeyName>, Option<Token>)> {
         self.check_all_keys()?;
+        // A count from the last token asks only whether the partition has what a session has seen.
+        if from != Token(u64::MAX) {
+            self.check_all_merged()?;
+        }
+
         let page = self.stored_names(databases, from, limit)?;
         let next = page.next;
         self.cache

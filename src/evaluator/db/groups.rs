@@ -79,9 +79,8 @@ impl Arrivals<'_> {
 
     /// Gaps in an earlier incarnation do not count: what it has lost never arrives.
     fn is_early(&self, dot: Dot) -> bool {
-        let coverage = &self.state.coverage;
-        let current = coverage.incarnations.get(&dot.origin.region);
-        !coverage.applied.covers(dot) && current == Some(&dot.origin.incarnation)
+        let current = self.state.coverage.incarnations.get(&dot.origin.region);
+        !self.state.shown().covers(dot) && current == Some(&dot.origin.incarnation)
     }
 }
 

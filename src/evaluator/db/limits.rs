@@ -19,6 +19,8 @@ impl Db<'_> {
     }
 
     /// Checks whether the client may read or delete a key. It may have been stored under a higher `key_bytes_max`.
+    ///
+    /// Every use of a key comes here first, so this also defers the command until a reveal has merged the key.
     pub(crate) fn check_key(&self, key: &Bytes) -> Result<()> {
         if key.len() > self.key_bytes_max.max(Limits::KEY_BYTES_MAX) {
             return Err(self.key_too_long());
@@ -35,7 +37,7 @@ impl Db<'_> {
                 "CROSSSLOT a script or SORT may only use keys in the hash slot of the keys that it names: name one, and give all the same {tag}",
             ));
         }
-        Ok(())
+        self.check_merged(key)
     }
 
     fn key_too_long(&self) -> Error {

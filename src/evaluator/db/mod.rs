@@ -11,6 +11,7 @@ pub(crate) mod groups;
 mod limits;
 mod notifications;
 mod removals;
+mod reveals;
 mod sweep;
 mod watch_checks;
 pub(crate) mod watches;
@@ -21,7 +22,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluation, RegionRank, Reply, Wanted,
 };
-use sterna_core::state::{Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life};
+use sterna_core::state::{
+    Bucket, Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life, Unmerged,
+};
 use sterna_core::{
     Eviction, Feature, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp,
 };
@@ -65,6 +68,10 @@ pub(crate) struct Db<'a> {
     /// See [`EvalRound::earliest_expiry`].
     earliest_expiry: Wall,
     cluster_version: u16,
+    /// See [`EvalRound::unmerged`].
+    unmerged: Option<&'a Unmerged>,
+    /// See [`Evaluation::wanted`].
+    wanted: Vec<Bucket>,
     /// The fields of [`Life`] that are the same for all keys.
     life: Life,
     pub(crate) region: RegionId,
@@ -114,7 +121,7 @@ pub(crate) struct Db<'a> {
 impl<'a> Db<'a> {
     pub(crate) fn new(
         partition: PartitionId,
-        round: &EvalRound,
+        round: &'a EvalRound,
         cache: &'a mut ObjectCache,
         scripts: &'a mut Scripts,
         source: Source<'a>,
@@ -128,6 +135,8 @@ impl<'a> Db<'a> {
             now: round.time.now.0 / 1000,
             earliest_expiry: round.earliest_expiry,
             cluster_version: round.cluster_version,
+            unmerged: round.unmerged.as_ref(),
+            wanted: Vec::new(),
             life: Life {
                 is_cache: round.cache.eviction != Eviction::Never,
                 is_single_region: round.is_single_region,
@@ -638,6 +647,7 @@ impl<'a> Db<'a> {
             published: self.published,
             shard_published: self.shard_published,
             claimed: self.claimed,
+            wanted: self.wanted,
             jobs: self.cache.jobs.unfinished(),
             cache,
         }

@@ -90,6 +90,7 @@ impl Db<'_> {
     /// Checks a key of the current database.
     fn check_watched_key(&mut self, watched: &WatchedKey) -> Result<Finding> {
         let key = watched.name.slice(1..);
+        self.check_merged(&key)?;
         self.note_checked([&key]);
 
         let stored = self.stored(&key);

@@ -579,7 +579,7 @@ fn settings(limits: &Limits) -> Settings {
     Settings {
         page_bytes_max: limits.batch_bytes_max,
         log_bytes_max: limits.log_bytes_max,
-        staged_bytes_max: limits.staged_bytes_max.unwrap_or(Limits::STAGED_BYTES_MAX),
+        staged_bytes_max: limits.staged_bytes_max,
         reveal_wait: limits.reveal_wait.unwrap_or(Limits::REVEAL_WAIT),
         changes_kept: limits.changes_kept.unwrap_or(Limits::CHANGES_KEPT),
         compare_every: limits.reconcile_every,

@@ -8,12 +8,7 @@ const POSTS: usize = 40;
 
 async fn launch() -> ProcessCluster {
     let regions = [("us", 1), ("eu", 1), ("ap", 1)];
-    let text = topology_with(
-        "causal",
-        &regions,
-        "reveal_wait_ms = 60000\n",
-        REDIS_KEYSPACE,
-    );
+    let text = topology_with("causal", &regions, "", REDIS_KEYSPACE);
 
     // The replies cross this link at once, and the posts take several seconds.
     let text = text.replace("\"ap\"]\n", "\"ap\"]\nbandwidth_mbit = 1\n");

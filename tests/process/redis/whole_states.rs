@@ -87,7 +87,7 @@ fn check(client: &mut RedisClient) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_stay_whole_through_a_backlog_a_lost_sender_and_a_restart() {
-    let mut cluster = catching_up("reveal_wait_ms = 60000\n").await;
+    let mut cluster = catching_up("").await;
     let mut eu = cluster.redis("eu-1");
     until("a part has arrived", async || {
         check(&mut eu);
@@ -103,6 +103,51 @@ async fn transactions_stay_whole_through_a_backlog_a_lost_sender_and_a_restart()
 
     cluster.start("us-1");
     until("all is shown", async || check(&mut eu) == TRANSACTIONS).await;
+    cluster.retry("eu-1", "verify").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_keys_are_served_whole_while_a_large_backlog_is_merged() {
+    const GROUPS: i64 = 60;
+    const KEYS_PER_GROUP: i64 = 500;
+
+    let text = topology_with("large", &[("us", 1), ("eu", 1)], "", REDIS_KEYSPACE);
+    let cluster =
+        ProcessCluster::launch_with(&with_ports(&text, &["redis"]), "--emulate-links").await;
+    let mut us = cluster.redis("us-1");
+    us.ok("SET groups 0|STERNA.WAIT 0");
+    cut(&cluster).await;
+
+    for group in 0..GROUPS {
+        let pairs = (0..KEYS_PER_GROUP).map(|key| format!(" {group}:{key} 1"));
+        us.ok(&format!(
+            "MULTI|INCR groups|MSET{}|EXEC",
+            String::from_iter(pairs)
+        ));
+    }
+    cluster.link("heal");
+
+    let mut rng = seeded_rng();
+    let mut eu = cluster.redis("eu-1");
+    let mut early_answers = 0;
+    until("all is merged", async || {
+        let (group, key) = (rng.i64(0..GROUPS), rng.i64(0..KEYS_PER_GROUP));
+        let reply = eu.ok(&format!("MGET groups {group}:{key}"));
+        let numbers = Vec::from_iter(leaves(&reply).iter().filter_map(|it| parse_integer(it)));
+        assert_eq!(numbers.len() == 2, group < numbers[0], "{group}:{key}");
+
+        let is_shown = numbers[0] == GROUPS;
+        let is_merging = cluster.metric("eu-1", "sterna_replication_staged_bytes") > 0.0;
+        if is_shown && is_merging {
+            early_answers += 1;
+            assert_eq!(eu.call(&format!("SET {group}:{key} 2 XX")), "OK");
+        }
+        is_shown && !is_merging
+    })
+    .await;
+
+    assert!(early_answers > 1, "{early_answers}");
+    assert_eq!(eu.call("DBSIZE"), (GROUPS * KEYS_PER_GROUP + 1).to_string());
     cluster.retry("eu-1", "verify").await;
 }
 
@@ -127,7 +172,7 @@ async fn a_backlog_above_the_limit_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_and_exports_have_a_whole_state_while_a_backlog_is_staged() {
-    let cluster = catching_up("reveal_wait_ms = 60000\n").await;
+    let cluster = catching_up("").await;
     interrupt(&cluster).await;
     cluster.succeed("eu-1", "backup backups --consistency regional");
     let exported = cluster.succeed("eu-1", "export - -k redis");
@@ -150,7 +195,7 @@ async fn backups_and_exports_have_a_whole_state_while_a_backlog_is_staged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_expires_while_it_is_staged_is_never_shown() {
-    let cluster = launch("reveal_wait_ms = 60000\n", REDIS_KEYSPACE).await;
+    let cluster = launch("", REDIS_KEYSPACE).await;
     let mut us = cluster.redis("us-1");
     us.ok("SET offer old");
     send_backlog(
@@ -182,7 +227,7 @@ async fn transactions_of_tables_stay_whole_through_a_backlog() {
     // All items fit into one page of a scan, which is read from one snapshot.
     const TRANSFERS: usize = 80;
 
-    let cluster = launch("reveal_wait_ms = 60000\n", TABLES_KEYSPACE).await;
+    let cluster = launch("", TABLES_KEYSPACE).await;
     cluster.create_table("eu-1", "tables", "accounts").await;
     cut(&cluster).await;
 
@@ -206,7 +251,18 @@ async fn transactions_of_tables_stay_whole_through_a_backlog() {
 
     let scan = json!({"TableName": "accounts", "ProjectionExpression": "n"});
     let balance = |item: &Value| item["n"]["N"].as_str().unwrap().parse::<i64>().unwrap();
+    let get = |id: &str| {
+        let request =
+            json!({"TableName": "accounts", "Key": {"id": {"S": id}}, "ConsistentRead": true});
+        let found = cluster.call_tables("eu-1", "GetItem", &request).success();
+        found.json().get("Item").map(balance)
+    };
+
     until("all is shown", async || {
+        if let Some(debt) = get("bank") {
+            assert_eq!(get(&(-debt).to_string()), Some(1));
+        }
+
         let page = cluster.call_tables("eu-1", "Scan", &scan).success().json();
         let items = page["Items"].as_array().unwrap();
         assert_eq!(items.iter().map(balance).sum::<i64>(), 0);

@@ -96,21 +96,41 @@ fn position_prefix(values: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// The primary key with which a position ends.
-pub(crate) fn primary_key(position: &[u8]) -> Option<ItemKey> {
-    let (mut bytes, mut value) = (position.get(size_of::<Token>()..)?.iter(), Vec::new());
-    let (mut partition, mut sort) = (None, None);
-    while let Some(&byte) = bytes.next() {
-        if byte == 0 && [byte, *bytes.next()?] == END {
-            partition = sort.replace(std::mem::take(&mut value));
-        } else {
+/// The complete values in a position, or in the beginning of one.
+fn values_of(position: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut bytes = position.iter().copied().skip(size_of::<Token>());
+
+    std::iter::from_fn(move || {
+        let mut value = Vec::new();
+        loop {
+            let byte = bytes.next()?;
+            if byte == 0 && [byte, bytes.next()?] == END {
+                return Some(value);
+            }
             value.push(byte);
         }
+    })
+}
+
+/// The primary key with which a position ends.
+pub(crate) fn primary_key(position: &[u8]) -> Option<ItemKey> {
+    let (mut partition, mut sort) = (None, None);
+    for value in values_of(position) {
+        partition = sort.replace(value);
     }
+
     Some(ItemKey {
         partition: partition?.into(),
         sort: sort?.into(),
     })
+}
+
+/// The first value of the positions in a span, if all have the same.
+pub(crate) fn queried_value(span: &Span) -> Option<Vec<u8>> {
+    let value = values_of(&span.from).next()?;
+    let with_value = Span::prefix(&position_prefix(&[&value]));
+
+    (span.clone().within(&with_value) == *span).then_some(value)
 }
 
 /// A range of encoded sort keys.
@@ -213,6 +233,7 @@ mod tests {
         let check = |range: SortRange, is_wanted: &dyn Fn(&Vec<u8>) -> bool| {
             let span = query_span(&[b"p"], &range);
             let narrower = query_span(&[b"p", b"q"], &range);
+            assert_eq!(queried_value(&span), Some(b"p".to_vec()));
             for sort in values() {
                 let [primary, secondary] = [
                     position(&[], &key(b"p", &sort)),
@@ -248,6 +269,20 @@ mod tests {
                 check(SortRange::Between(lower.clone(), upper.clone()), &|sort| {
                     range.contains(sort)
                 });
+            }
+        }
+    }
+
+    #[test]
+    fn a_scan_is_no_query_even_after_its_first_page() {
+        let last_item = position(&[], &key(b"p", b"s"));
+
+        for (number, count) in [(0, 1), (0, 2), (1, 2)] {
+            let segment = segment_span(number, count);
+            assert_eq!(queried_value(&segment), None);
+
+            if segment.contains(&last_item) {
+                assert_eq!(queried_value(&segment.after(&last_item)), None);
             }
         }
     }

@@ -15,7 +15,7 @@ pub use definition::{Definition, IndexKey, KeyAttribute, Schema, TableRef, Table
 pub use fill::{FillId, FillRecord, FillTask};
 pub use item::{item_size, project};
 pub use key::{ItemKey, SortRange, partition_of, position, query_span, segment_span};
-pub(crate) use key::{primary_key, split_key, table_prefix};
+pub(crate) use key::{primary_key, queried_value, split_key, table_prefix};
 pub use redo::{ItemWrite, RedoEntry, RedoPosition, RedoQuery, RedoTail};
 pub use request::{
     Action, ActionKind, ActionResult, Count, Effect, Extras, Idempotency, LocalKey, RangeQuery,

@@ -37,6 +37,8 @@ impl Replica {
             self.is_replaying(context) || self.is_returning() || self.may_lack_copy(context);
 
         let leading_term = self.leading_raft().map(Raft::term);
+        let may_be_revealing =
+            self.applied.state.staging.is_revealing() || self.applied.may_miss_reveal(leading_term);
 
         if !context.config.layout.is_own(self.partition) {
             Phase::Leaving
@@ -44,7 +46,7 @@ impl Replica {
             Phase::Empty
         } else if is_copying || is_region_filling {
             Phase::Copying
-        } else if is_behind || self.applied.may_be_revealing(leading_term) {
+        } else if is_behind || may_be_revealing {
             Phase::Replaying
         } else {
             Phase::Serving

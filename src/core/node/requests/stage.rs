@@ -39,7 +39,7 @@ pub(crate) enum Reason {
     Element,
     /// Changes that come from other regions, or go there.
     Regions,
-    /// The end of a reveal.
+    /// A reveal, which has yet to merge what it uses.
     Reveal,
     /// The election of the replica to which the leader here has handed over.
     Successor,

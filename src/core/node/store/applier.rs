@@ -125,11 +125,10 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Whether the data is between two whole states of other regions. It may also be if the replica leads in `leading_term`, and has yet
-    /// to apply the log of earlier leaders.
-    pub(crate) fn may_be_revealing(&self, leading_term: Option<Term>) -> bool {
+    /// Whether the log of earlier leaders may have begun a reveal that this state lacks, if the replica leads in `leading_term`.
+    pub(crate) fn may_miss_reveal(&self, leading_term: Option<Term>) -> bool {
         let is_new_leader = leading_term > Some(self.state.last_applied.term);
-        self.state.staging.is_revealing() || is_new_leader && self.state.staging.bytes() > 0
+        is_new_leader && self.state.staging.bytes() > 0
     }
 
     /// A partition without data.

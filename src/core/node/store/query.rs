@@ -159,7 +159,7 @@ fn client(
     store: &impl Read,
 ) -> Result<QueryAnswer, StoreError> {
     let state = State::load(partition, store)?;
-    if state.staging.is_revealing() {
+    if state.staging.holds_up(|| operation.reach()) {
         return Ok(QueryAnswer::Revealing);
     }
 

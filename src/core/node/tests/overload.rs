@@ -242,10 +242,10 @@ fn clients_are_served_in_time_while_slow_syncs_draw_out_a_reveal() {
     slow.cluster.timeout = 2 * SECOND;
     let mut own = Clients::new(A, PARTITION.keyspace, b"v");
 
-    // The first change is overwritten by the last, so all must be shown at once.
+    // The first change is overwritten by the last, so all must be shown at once. Each sixth write of the clients is of such a key.
     slow.cluster.cut(D, &[A, B, C]);
     for key in (0..60).chain([0]) {
-        slow.cluster.must_put(D, &format!("far-{key}"), VALUE);
+        slow.cluster.must_put(D, &(6 * key).to_string(), VALUE);
     }
     run(&mut slow, 4, &mut [(&mut own, 10)]);
 

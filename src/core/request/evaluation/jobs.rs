@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::state::Bucket;
+
 /// Background work of the evaluator. Each round does a slice of one job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Job {
@@ -43,4 +45,8 @@ pub enum Awaited {
     WriteBudget,
     /// Rows that the store reads from its disk. It reports them with this number, in [`Input::Prefetched`](crate::node::Input::Prefetched).
     Prefetch(u64),
+    /// The merge of a key's backlog, in a reveal.
+    Bucket(Bucket),
+    /// The end of a reveal.
+    Reveal,
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::codec::Retired;
 use crate::model::tables::{TableOutcome, TableTask};
-use crate::state::{KeyTime, Sweepable};
+use crate::state::{Bucket, KeyTime, Sweepable, Unmerged};
 use crate::{
     COMMAND_MICROS_MAX, Duration, NodeId, Observation, RecordKey, RegionId, StoreError, Wall, Write,
 };
@@ -209,6 +209,8 @@ pub struct EvalRound {
     pub changed: Option<Vec<RecordKey>>,
     /// If anything may have changed: the records that other regions are known to have changed, for notifications.
     pub merged: Vec<RecordKey>,
+    /// While a backlog is revealed: the keys that no command may use yet.
+    pub unmerged: Option<Unmerged>,
     /// The store has the effects of the rounds up to this number. Only the evaluator knows later ones.
     pub applied: u64,
     /// Loads that no command batch waits for any more.
@@ -274,6 +276,8 @@ pub struct Evaluation {
     pub shard_published: Vec<(Bytes, Bytes)>,
     /// What another region must not tell its clients, too.
     pub claimed: Vec<crate::state::Claim>,
+    /// What the deferred command batches need of a reveal, beside what they wait for.
+    pub wanted: Vec<Bucket>,
     /// The jobs that are left for the next rounds.
     pub jobs: Jobs,
     /// What the leader needs to enforce the size limit of a cache.

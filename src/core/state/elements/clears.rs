@@ -16,9 +16,9 @@ use crate::{
 use super::Elements;
 
 impl Elements<'_> {
-    /// The changes before this one that the region has applied.
+    /// The changes before this one that its key has completely.
     fn applied_before(&self, change: &Change<'_>) -> VersionVector {
-        let mut applied = self.data.state().coverage.applied.clone();
+        let mut applied = self.data.state().shown_in(change.key).into_owned();
         if Rule::Redis.is_in(self.data.state().cluster_version) {
             // Earlier writes of the same log entry.
             applied.add(Dot {
@@ -29,14 +29,10 @@ impl Elements<'_> {
         applied
     }
 
-    /// Whether any record has a change that has arrived before earlier ones of its origin.
-    fn has_ahead(&self) -> bool {
-        !self
-            .data
-            .state()
-            .coverage
-            .applied
-            .includes(&self.data.state().ahead)
+    /// Whether a key may have a change that has arrived before earlier ones of its origin.
+    fn has_ahead(&self, key: &[u8]) -> bool {
+        let state = self.data.state();
+        !state.shown_in(key).includes(&state.ahead)
     }
 
     /// Clears a collection with a single record. [`crate::state::Command::Sweep`] deletes its members or value fields later.
@@ -48,7 +44,7 @@ impl Elements<'_> {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let (applied, has_ahead) = (self.applied_before(change), self.has_ahead());
+        let (applied, has_ahead) = (self.applied_before(change), self.has_ahead(change.key));
         let prefix = stored_key(self.partition.records(), change.key);
         let may_hide_sums = self.partition.kind() == KeyspaceKind::Redis
             && Rule::ClearedSums.is_in(self.data.state().cluster_version);
@@ -133,7 +129,7 @@ impl Elements<'_> {
         let (upto, mut ahead) = (self.applied_before(change), BTreeSet::new());
 
         // The writer of a selection removes by name what has arrived early, so that the rest of such a change stays.
-        if self.has_ahead() && !matches!(range, TrimRange::Selected(_)) {
+        if self.has_ahead(change.key) && !matches!(range, TrimRange::Selected(_)) {
             let span = Span::prefix(&stored_key(self.partition.records(), change.key));
             scan_records(store, &span, |name, record| {
                 if let Record::Siblings(siblings) = record

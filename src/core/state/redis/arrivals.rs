@@ -159,7 +159,7 @@ impl LateEntries {
     }
 }
 
-/// Gives turns to the late entries of one batch.
+/// Gives turns to the late entries of one batch, or of one piece of it.
 #[derive(Default)]
 pub(in crate::state) struct Arrivals {
     /// The streams as they were before the batch. No client looks within a batch, so the order of its records does not matter.

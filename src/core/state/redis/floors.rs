@@ -174,7 +174,9 @@ impl RedisKeys<'_> {
 
         // A new birth would show a collection whose creation has not arrived whole, so the floor must wait for that.
         let shown = view.without_early(&Gaps::of(self.partition, self.data.state()), store)?;
-        if survivors.iter().any(|key_type| shown.is_early(*key_type)) {
+        let is_unmerged = self.data.state().staging.is_unmerged(key);
+        let is_incomplete = |key_type: &KeyType| is_unmerged || shown.is_early(*key_type);
+        if survivors.iter().any(is_incomplete) {
             return Ok(true);
         }
 

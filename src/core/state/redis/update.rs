@@ -236,8 +236,9 @@ impl RedisKeys<'_> {
         change: &mut Change<'_>,
         store: &mut impl Store,
     ) -> Result<(), StoreError> {
-        let applied = self.data.state().coverage.applied.iter();
-        let mut upto: BTreeMap<Origin, u64> = applied.map(|dot| (dot.origin, dot.number)).collect();
+        let shown = self.data.state().shown_in(change.key).into_owned();
+        let mut upto: BTreeMap<Origin, u64> =
+            shown.iter().map(|dot| (dot.origin, dot.number)).collect();
         let mut sums_upto = upto.clone();
         let (mut clears, mut hidden, mut hidden_sums) = (Clears::default(), 0, 0);
         scan_records(store, &view.span(), |name, record| {

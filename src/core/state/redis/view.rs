@@ -80,10 +80,10 @@ pub struct Gaps {
 impl Gaps {
     /// The gaps of a partition that may be a cache. In other partitions, gaps do not matter.
     pub fn of(partition: PartitionId, state: &State) -> Self {
-        let applied = &state.coverage.applied;
-        let early = state.ahead.iter().filter(|dot| !applied.covers(*dot));
+        let shown = state.shown();
+        let early = state.ahead.iter().filter(|dot| !shown.covers(*dot));
         let gaps = early.map(|dot| Dot {
-            number: applied.get(dot.origin),
+            number: shown.get(dot.origin),
             ..dot
         });
         let after: Vec<Dot> = gaps.filter(|_| partition.own_place().is_some()).collect();
@@ -99,10 +99,7 @@ impl Gaps {
         if partition.own_place().is_none() {
             return Ok(Self::default());
         }
-        Ok(Self::of(
-            partition,
-            &State::load_main_row(partition, store)?,
-        ))
+        Ok(Self::of(partition, &State::load_shown(partition, store)?))
     }
 
     /// Whether there are no gaps.

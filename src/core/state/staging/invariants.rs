@@ -3,6 +3,7 @@
 use crate::state::State;
 
 use super::queues::{Extent, Phase, Queue};
+use super::sort::Sorting;
 
 impl State {
     /// Returns the invariant of staging that this state breaks.
@@ -16,7 +17,11 @@ impl State {
             require(is_new, "parts are kept only for changes that are missing")?;
         }
 
-        if let Phase::Revealing(frontier) | Phase::Overdue(frontier) = &self.staging.phase {
+        if let Phase::Revealing(frontier)
+        | Phase::Overdue(frontier)
+        | Phase::Sorting(Sorting { frontier, .. })
+        | Phase::RevealingByKey(frontier, _) = &self.staging.phase
+        {
             let has_arrived = self.missing(frontier).next().is_none();
             require(has_arrived, "all that a reveal needs has arrived")?;
         }

@@ -2,8 +2,11 @@
 //!
 //! A batch has the current versions of its records, which may come from later changes, or from those of another origin. It *needs* these
 //! changes. If the region lacks any, the batch is *staged* in a [`Queue`]. A *frontier* through the queues is *closed* if it includes all that
-//! its batches need. Such a frontier is *revealed*: merged while no client looks.
+//! its batches need. Such a frontier is *revealed*. A small one is merged by one command. A large one is sorted by keys, and then each request
+//! waits until its own keys are merged.
 
+mod buckets;
+mod by_key;
 mod incarnations;
 mod invariants;
 mod needs;
@@ -13,6 +16,7 @@ mod receive;
 mod reveal;
 mod rows;
 mod scans;
+mod sort;
 
 use crate::PartitionId;
 
@@ -22,6 +26,8 @@ use super::partition::PartitionData;
 
 use rows::Rows;
 
+pub(crate) use buckets::Reach;
+pub use buckets::{Bucket, Unmerged};
 pub(super) use incarnations::{learn_incarnations, merge_incarnations};
 pub(crate) use needs::needs_of_repair;
 pub(super) use parts::drop_overtaken_parts;

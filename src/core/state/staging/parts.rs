@@ -191,11 +191,11 @@ impl Receiver<'_> {
         let row = |kind, index| rows.name(kind, queue, part_number(upto, index));
 
         if entry.merged_parts == entry.parts {
-            let mut keys = Vec::new();
+            let mut keys = self.take_merged_keys((queue, upto), revealed, store)?;
             for index in 0..entry.parts {
                 keys.append(&mut take_row(row(PART_KEYS, index), store)?);
             }
-            revealed.add(self.end_divided(&entry.page, &keys, store)?);
+            revealed.add(self.log_merged(&entry.page, &keys, store)?);
             return Ok(());
         }
 
@@ -219,8 +219,8 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    /// Logs an entry whose parts are merged, like a batch that has only outlines.
-    fn end_divided(
+    /// Logs an entry whose records are merged, like a batch that has only outlines.
+    pub(super) fn log_merged(
         &mut self,
         page: &ReplicationBatch,
         keys: &[RecordKey],
@@ -228,7 +228,7 @@ impl Receiver<'_> {
     ) -> Result<Reply, StoreError> {
         let mut reply = self.merger().merge_page(page, keys, store)?;
 
-        // The parts have reported their changes. But if clients have looked since, what waits for the version vector changes again.
+        // Their merges have reported the changes. But if clients have looked since, what waits for the version vector changes again.
         let was_seen = self.staging().is_merging() && !self.staging().is_revealing();
         if let Reply::Merged { changed, .. } = &mut reply {
             changed.retain(|key| was_seen && data_model::may_await_changes(self.data, key));
@@ -297,6 +297,6 @@ pub(in crate::state) fn drop_overtaken_parts(
 }
 
 /// The number of a part's rows, from the last change of its entry.
-fn part_number(upto: u64, index: u64) -> u128 {
+pub(super) fn part_number(upto: u64, index: u64) -> u128 {
     u128::from(upto) << 64 | u128::from(index)
 }

@@ -1,5 +1,6 @@
 //! What is staged, without the batches themselves.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,9 @@ use crate::model::store::{ColumnFamily, Store, StoreError, load};
 use crate::state::{State, names};
 use crate::{Dot, Origin, PartitionId, Read, RegionId, VersionVector};
 
+use super::buckets::{Bucket, Reach, Unmerged};
 use super::parts::IncompleteEntry;
+use super::sort::Sorting;
 
 /// Staged batches that are merged in order. A scan goes before the logs that continue it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -80,17 +83,28 @@ pub(super) struct Extent {
     pub(super) wanted: Frontier,
 }
 
+/// | phase | clients see | who waits | other regions get records |
+/// |---|---|---|---|
+/// | `Gathering`, `Sorting` | none of the staged batches | nobody | yes |
+/// | `RevealingByKey` | all of the frontier | those who use unmerged keys | no |
+/// | `Revealing` | nothing | all | no |
+/// | `Overdue` | each step | nobody | no |
+/// | `Overflowing` | each step | nobody | yes |
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) enum Phase {
     /// A frontier is merged when it is closed.
     #[default]
     Gathering,
-    /// A closed frontier is merged in steps. Clients wait for the last.
+    /// Up to cluster version 11: a closed frontier is merged in steps. All clients wait for the last.
     Revealing(Frontier),
     /// That has taken too long. Clients see the remaining steps.
     Overdue(Frontier),
     /// Too much was staged. All is merged in steps, and clients see each.
     Overflowing,
+    /// A closed frontier is sorted by keys, in steps.
+    Sorting(Sorting),
+    /// A sorted frontier is merged in steps, and then its batches are logged. A request waits only for its own keys.
+    RevealingByKey(Frontier, Unmerged),
 }
 
 /// The staged batches of a partition. Only the files of this folder can change them.
@@ -150,12 +164,42 @@ impl Staging {
 
     /// Whether a part of a closed frontier is merged. Other regions get no records meanwhile.
     pub(crate) fn is_within_frontier(&self) -> bool {
-        matches!(self.phase, Phase::Revealing(_) | Phase::Overdue(_))
+        self.is_revealing() || matches!(self.phase, Phase::Overdue(_))
     }
 
-    /// Whether clients must wait, because the records are between two whole states.
+    /// Whether some clients must wait, because the records are between two whole states.
     pub fn is_revealing(&self) -> bool {
+        matches!(self.phase, Phase::Revealing(_) | Phase::RevealingByKey(..))
+    }
+
+    /// Whether all clients must wait, as in the reveals of cluster version 11.
+    pub(crate) fn holds_up_all(&self) -> bool {
         matches!(self.phase, Phase::Revealing(_))
+    }
+
+    /// Whether a request must wait for a reveal.
+    pub(crate) fn holds_up(&self, reach: impl FnOnce() -> Reach) -> bool {
+        let is_held_up = |unmerged| reach().is_held_up_by(unmerged);
+        self.holds_up_all() || self.unmerged().is_some_and(is_held_up)
+    }
+
+    /// What is left to merge, while a frontier is revealed by key.
+    pub fn unmerged(&self) -> Option<&Unmerged> {
+        let Phase::RevealingByKey(_, unmerged) = &self.phase else {
+            return None;
+        };
+        Some(unmerged)
+    }
+
+    /// Whether a key may lack some of the [shown](State::shown) changes.
+    pub(in crate::state) fn is_unmerged(&self, key: &[u8]) -> bool {
+        let unmerged = self.unmerged();
+        unmerged.is_some_and(|it| it.holds_up(Bucket::of(key)))
+    }
+
+    /// Whether steps are sorting a frontier, or merging it by key. Clients are served between them.
+    pub(crate) fn goes_by_key(&self) -> bool {
+        matches!(self.phase, Phase::Sorting(_) | Phase::RevealingByKey(..))
     }
 
     /// The approximate size of the staged batches.
@@ -164,7 +208,12 @@ impl Staging {
         extents.map(|it| it.last.bytes - it.merged.bytes).sum()
     }
 
-    /// Whether steps are merging a frontier or an overflow.
+    /// Whether a new incarnation may discard the staged batches, because no step has merged a part of them.
+    pub(crate) fn may_discard(&self) -> bool {
+        matches!(self.phase, Phase::Gathering | Phase::Sorting(_))
+    }
+
+    /// Whether steps are at work on a frontier or an overflow.
     pub(crate) fn is_merging(&self) -> bool {
         self.phase != Phase::Gathering
     }
@@ -206,10 +255,30 @@ impl State {
         dots.all(|dot| dot.number <= self.received(dot.origin))
     }
 
+    /// The changes that clients see. During a reveal, the version vector lacks some of them.
+    pub fn shown(&self) -> Cow<'_, VersionVector> {
+        let Phase::RevealingByKey(frontier, _) = &self.staging.phase else {
+            return Cow::Borrowed(&self.coverage.applied);
+        };
+
+        let mut shown = frontier.changes();
+        shown.join(&self.coverage.applied);
+        Cow::Owned(shown)
+    }
+
+    /// The changes that a key has completely. A sweep or an eviction may change a key before its reveal has merged it.
+    pub(in crate::state) fn shown_in(&self, key: &[u8]) -> Cow<'_, VersionVector> {
+        if self.staging.is_unmerged(key) {
+            Cow::Borrowed(&self.coverage.applied)
+        } else {
+            self.shown()
+        }
+    }
+
     /// The origins of which clients may see later changes without earlier ones.
     pub fn torn(&self) -> impl Iterator<Item = Origin> {
-        let is_torn =
-            |dot: &Dot| !self.coverage.applied.covers(*dot) && !self.staging.is_revealing();
+        let shown = self.shown();
+        let is_torn = move |dot: &Dot| !shown.covers(*dot) && !self.staging.holds_up_all();
         self.ahead.iter().filter(is_torn).map(|dot| dot.origin)
     }
 

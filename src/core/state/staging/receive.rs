@@ -116,7 +116,7 @@ impl Receiver<'_> {
             Inbound::Scan(batch) => self.receive_scan(batch, store)?,
             Inbound::EndScan => self.end_scan(store)?,
             Inbound::Step(earlier, _) if *earlier != before.steps => Reply::Done,
-            Inbound::Step(_, step) => self.step(*step, store)?,
+            Inbound::Step(_, step) => self.step(step, store)?,
         };
 
         if *self.staging() != before {

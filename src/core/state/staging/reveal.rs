@@ -9,24 +9,27 @@ use crate::state::heads::RecordWriter;
 use crate::state::merge::adopt;
 use crate::state::record_merge::Arrival;
 use crate::state::{Collision, ReplicationBatch, Reply};
-use crate::{Read, RecordKey, RegionId};
+use crate::{Coverage, Feature, Read, Record, RecordKey, RegionId};
 
+use super::buckets::Bucket;
 use super::incarnations::discard_staged;
 use super::queues::{Frontier, Phase, Queue};
 use super::rows::Body;
 use super::{Receiver, merge_incarnations};
 
 /// What to do with the staged batches.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Merge some that may be shown.
     Merge,
-    /// Let clients go on before a reveal has ended.
+    /// Up to cluster version 11: let clients go on before a reveal has ended.
     EndWait,
     /// Show all, although they are not whole.
     Overflow,
     /// Forget all.
     Discard,
+    /// Like [`Step::Merge`]. In a reveal by key, these buckets go first, in this order.
+    MergeFirst(Vec<Bucket>),
 }
 
 /// The size of a frontier.
@@ -44,7 +47,7 @@ pub(super) struct Revealed {
     lost: BTreeMap<RegionId, u64>,
     collisions: Vec<Collision>,
     changed: Vec<RecordKey>,
-    has_changed_all: bool,
+    pub(super) has_changed_all: bool,
 }
 
 impl Revealed {
@@ -88,7 +91,7 @@ impl Receiver<'_> {
     /// Applies [`Inbound::Step`](super::Inbound::Step).
     pub(super) fn step(
         &mut self,
-        step: Step,
+        step: &Step,
         store: &mut RecordWriter<'_>,
     ) -> Result<Reply, StoreError> {
         let staging = self.data.staging_mut();
@@ -97,14 +100,10 @@ impl Receiver<'_> {
 
         let mut revealed = Revealed::default();
         match (step, self.staging().phase.clone()) {
-            (Step::Merge, Phase::Gathering) => {
-                // This step merges nothing of a large frontier: the leader proposes writes until it sees the phase.
-                if let Some(large) = self.reveal_small_frontiers(&mut revealed, store)? {
-                    self.data.show_early(large.changes().iter());
-                    self.data.staging_mut().phase = Phase::Revealing(large);
-                }
+            (Step::Merge, phase) => self.advance(phase, &[], &mut revealed, store)?,
+            (Step::MergeFirst(wanted), phase) => {
+                self.advance(phase, wanted, &mut revealed, store)?;
             }
-            (Step::Merge, _) => self.continue_phase(&mut revealed, store)?,
             (Step::EndWait, Phase::Revealing(frontier)) => {
                 self.data.staging_mut().phase = Phase::Overdue(frontier);
             }
@@ -115,6 +114,42 @@ impl Receiver<'_> {
             (Step::EndWait | Step::Overflow | Step::Discard, _) => {}
         }
         Ok(revealed.into_reply())
+    }
+
+    /// Does the next work of a phase.
+    fn advance(
+        &mut self,
+        phase: Phase,
+        wanted: &[Bucket],
+        revealed: &mut Revealed,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<(), StoreError> {
+        match phase {
+            Phase::Gathering => {
+                if let Some(large) = self.reveal_small_frontiers(revealed, store)? {
+                    self.begin_large_frontier(large);
+                }
+                Ok(())
+            }
+            Phase::Sorting(sorting) => self.continue_sorting(sorting, revealed, store),
+            Phase::RevealingByKey(frontier, unmerged) if unmerged.first().is_some() => {
+                self.merge_by_key((frontier, unmerged), wanted, revealed, store)
+            }
+            Phase::RevealingByKey(..)
+            | Phase::Revealing(_)
+            | Phase::Overdue(_)
+            | Phase::Overflowing => self.continue_phase(revealed, store),
+        }
+    }
+
+    /// This merges nothing of the frontier: the leader proposes writes until it sees the phase.
+    fn begin_large_frontier(&mut self, frontier: Frontier) {
+        if Feature::RevealsByKey.is_in(self.data.state().cluster_version) {
+            return self.begin_sorting(&frontier);
+        }
+
+        self.data.show_early(frontier.changes().iter());
+        self.data.staging_mut().phase = Phase::Revealing(frontier);
     }
 
     /// Merges closed frontiers while the command has room. Returns one that is too large for a command.
@@ -163,8 +198,10 @@ impl Receiver<'_> {
 
     fn next_in_phase(&self) -> Option<Queue> {
         match &self.staging().phase {
-            Phase::Gathering => None,
-            Phase::Revealing(frontier) | Phase::Overdue(frontier) => self.next_in(frontier),
+            Phase::Gathering | Phase::Sorting(_) => None,
+            Phase::Revealing(frontier)
+            | Phase::Overdue(frontier)
+            | Phase::RevealingByKey(frontier, _) => self.next_in(frontier),
             Phase::Overflowing => self.staging().queues.keys().next().copied(),
         }
     }
@@ -228,6 +265,15 @@ impl Receiver<'_> {
     ) -> Result<(), StoreError> {
         let (header, body) = self.data.staging_mut().pop(self.partition, queue, store)?;
         self.data.show_early(header.needs.changes().iter());
+
+        if let Body::Changes(page, _) = &body
+            && self.staging().unmerged().is_some()
+        {
+            let keys = self.take_merged_keys((queue, header.number), revealed, store)?;
+            revealed.bytes += body.size();
+            revealed.add(self.log_merged(page, &keys, store)?);
+            return Ok(());
+        }
         self.merge_body(queue, body, revealed, store)
     }
 
@@ -255,19 +301,32 @@ impl Receiver<'_> {
                 _,
             )
             | Body::Scanned(records, sender) => {
-                let arrival = match queue {
-                    Queue::Scan => Arrival::StagedScan,
-                    Queue::Log(_) => Arrival::Scan,
-                };
-                let (_, changed) = self
-                    .merger()
-                    .merge_records(&records, &sender, arrival, store)?;
-                revealed.changed.extend(changed);
+                self.merge_scanned(queue, (&records, &sender), revealed, store)?;
             }
             Body::Adoption(target) => revealed.add(adopt(self.data, &target, store)?),
             Body::Divided(entry) => self.merge_divided(&entry, revealed, store)?,
             Body::Marker => {}
         }
+        Ok(())
+    }
+
+    /// Merges records that leave the version vector alone.
+    pub(super) fn merge_scanned(
+        &mut self,
+        queue: Queue,
+        (records, sender): (&[(RecordKey, Option<Record>)], &Coverage),
+        revealed: &mut Revealed,
+        store: &mut RecordWriter<'_>,
+    ) -> Result<(), StoreError> {
+        let arrival = match queue {
+            Queue::Scan => Arrival::StagedScan,
+            Queue::Log(_) => Arrival::Scan,
+        };
+
+        let (_, changed) = self
+            .merger()
+            .merge_records(records, sender, arrival, store)?;
+        revealed.changed.extend(changed);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Stores staged batches. Each has a header, a body, and a row for each record that a later batch may bring as an outline.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -13,12 +13,13 @@ use crate::state::{ReplicationBatch, Staging, entries, names, size_of_records};
 use crate::{Coverage, PartitionId, Read, Record, RecordKey};
 
 use super::Receiver;
+use super::buckets::Bucket;
 use super::parts::DividedEntry;
 use super::queues::{Extent, Frontier, Header, Queue};
 
 pub(super) const SPACE: ColumnFamily = ColumnFamily::Logs;
 const HEADER: u8 = b'h';
-const BODY: u8 = b'b';
+pub(super) const BODY: u8 = b'b';
 const OUTLINE: u8 = b'o';
 /// The body of a part, until it is merged.
 pub(super) const PART: u8 = b'p';
@@ -28,8 +29,12 @@ pub(super) const PART_HASHES: u8 = b'x';
 pub(super) const PART_KEYS: u8 = b'k';
 /// The one row for all incomplete entries.
 pub(super) const INCOMPLETE: u8 = b'i';
-/// What a batch or an outline counts beside its records and keys.
-const OVERHEAD_BYTES: usize = 128;
+/// A piece of a sorted batch, until it is merged.
+const PIECE: u8 = b's';
+/// The keys of the merged pieces of a batch, until the batch is logged.
+const MERGED_KEYS: u8 = b'm';
+/// What a batch, a piece or an outline counts beside its records and keys.
+pub(super) const OVERHEAD_BYTES: usize = 128;
 
 /// A staged batch.
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,14 +99,23 @@ fn outline_hash(key: &RecordKey, outline: &Record) -> u128 {
     xxh3_128(&codec::encode(0, &(key, outline)))
 }
 
+/// Reads a row that must exist.
+pub(super) fn read_row<T: DeserializeOwned>(
+    name: &[u8],
+    store: &impl Read,
+) -> Result<T, StoreError> {
+    load(store, SPACE, name)?.ok_or_else(|| StoreError::Damaged {
+        space: SPACE,
+        name: name.to_vec(),
+    })
+}
+
 /// Reads a row that must exist, and deletes it.
 pub(super) fn take_row<T: DeserializeOwned>(
     name: Vec<u8>,
     store: &mut impl Store,
 ) -> Result<T, StoreError> {
-    let Some(value) = load(store, SPACE, &name)? else {
-        return Err(StoreError::Damaged { space: SPACE, name });
-    };
+    let value = read_row(&name, store)?;
     store.set(SPACE, name, None);
     Ok(value)
 }
@@ -129,6 +143,40 @@ impl Rows {
 
         name.extend(number.into().to_be_bytes());
         name
+    }
+
+    /// The row of a piece. Those of a bucket are in the order of their numbers.
+    pub(super) fn piece(self, bucket: Bucket, number: u64) -> Vec<u8> {
+        let mut name = names::staged(self.partition, self.generation);
+        name.push(PIECE);
+        name.extend(bucket.0.to_be_bytes());
+        name.extend(number.to_be_bytes());
+        name
+    }
+
+    /// The rows of all pieces in some buckets.
+    pub(super) fn pieces(self, buckets: &RangeInclusive<Bucket>) -> Span {
+        Span {
+            from: self.piece(*buckets.start(), 0),
+            to: Some(self.piece(*buckets.end(), u64::MAX)),
+        }
+    }
+
+    pub(super) fn bucket_of_piece(name: &[u8]) -> Option<Bucket> {
+        let (before_number, _) = name.split_last_chunk::<{ size_of::<u64>() }>()?;
+        Some(Bucket(u16::from_be_bytes(*before_number.last_chunk()?)))
+    }
+
+    /// The row for the keys of a batch that one step has merged.
+    pub(super) fn merged_keys_in(self, (queue, number): (Queue, u64), step: u64) -> Vec<u8> {
+        let mut name = self.name(MERGED_KEYS, queue, number);
+        name.extend(step.to_be_bytes());
+        name
+    }
+
+    /// These rows of all steps.
+    pub(super) fn merged_keys(self, (queue, number): (Queue, u64)) -> Span {
+        Span::prefix(&self.name(MERGED_KEYS, queue, number))
     }
 
     /// Notes the records of a body that may come again as outlines. Returns their hashes.

@@ -25,6 +25,7 @@ mod random;
 mod recipes;
 mod region;
 mod removals;
+mod reveals;
 mod rewinds;
 mod score_conditions;
 mod selections;

@@ -11,12 +11,13 @@ use sterna_core::node::{
     RequestId, RequestLimits, StoreOp, UNAPPLIED_BYTES_MAX, answer,
 };
 use sterna_core::replicate::Settings;
-use sterna_core::state::{Records, audit};
+use sterna_core::state::{Records, Unmerged, audit, load_record};
 use sterna_core::{
-    CLUSTER_VERSION, CacheOptions, ColumnFamily, Consistency, Duration, Memory, NodeId, Operation,
-    Outcome, Read as _, RegionId, Request, Session, Span, Time, Timestamp, Wall, WhenBehind,
+    CLUSTER_VERSION, CacheOptions, ColumnFamily, Consistency, Duration, Element, Memory, NodeId,
+    Operation, Outcome, Read as _, Record, RecordKey, RegionId, Request, Session, Span, Time,
+    Timestamp, Wall, WhenBehind,
 };
-use sterna_evaluator::Evaluator;
+use sterna_evaluator::{Evaluator, stored_key};
 use sterna_wire::resp::encode_all;
 
 use crate::region::{RULES, SIZED, batch, batch_of, shown};
@@ -39,6 +40,14 @@ struct Machine {
 struct Call {
     batch: CommandBatch,
     replies: Vec<Reply>,
+    /// Whether its last reply came while a reveal had keys left to merge.
+    is_early: bool,
+}
+
+impl Call {
+    fn is_answered(&self) -> bool {
+        self.replies.len() == self.batch.statements.len()
+    }
 }
 
 /// A region and its node have the same number, from 0.
@@ -51,6 +60,8 @@ pub(crate) struct Nodes {
     inputs: VecDeque<(u32, Input)>,
     calls: BTreeMap<RequestId, Call>,
     last_call: u64,
+    /// The calls that a region gets as soon as it reveals a backlog by key.
+    calls_in_reveal: Option<(u32, Vec<RequestId>)>,
     /// No message reaches or leaves this region.
     pub(crate) cut_off: Option<u32>,
     /// The greatest size that any region has had.
@@ -59,6 +70,8 @@ pub(crate) struct Nodes {
     pub(crate) when_emptying: Option<fn(&mut Self)>,
     /// How many waits of [`Nodes::await_replication`] have succeeded.
     pub(crate) confirmed_waits: usize,
+    /// The calls that were answered during a reveal, in the order of their replies.
+    pub(crate) answered: Vec<CommandBatch>,
     pub(crate) reports: Vec<(u32, Report)>,
     pub(crate) published: Vec<Publication>,
     pub(crate) invalidations: Vec<Invalidation>,
@@ -126,10 +139,12 @@ impl Nodes {
             inputs: VecDeque::new(),
             calls: BTreeMap::new(),
             last_call: 0,
+            calls_in_reveal: None,
             cut_off: None,
             peak_bytes: 0,
             when_emptying: None,
             confirmed_waits: 0,
+            answered: Vec::new(),
             reports: Vec::new(),
             published: Vec::new(),
             invalidations: Vec::new(),
@@ -231,6 +246,13 @@ impl Nodes {
             }
             self.peak_bytes = self.peak_bytes.max(self.bytes(region));
             let state = &self.machines[&region].node.applied(SIZED).unwrap().state;
+            let is_due =
+                |(to, _): &mut (u32, _)| *to == region && state.staging.unmerged().is_some();
+            if let Some((_, ids)) = self.calls_in_reveal.take_if(is_due) {
+                let requests = Vec::from_iter(ids.into_iter().filter_map(|id| self.request(id)));
+                self.inputs
+                    .extend(requests.into_iter().map(|it| (region, it)));
+            }
             if let Some(act) = self.when_emptying.take_if(|_| state.cache.is_emptying()) {
                 act(self);
             }
@@ -260,7 +282,15 @@ impl Nodes {
                 return vec![Input::Evaluated(number, partition, outcome.unwrap())];
             }
             Output::Reply(id, Outcome::Evaluated(TaskOutcome::Replies(replies))) => {
-                self.calls.get_mut(&id).unwrap().replies.extend(replies);
+                let staging = &machine.node.applied(SIZED).unwrap().state.staging;
+                let call = self.calls.get_mut(&id).unwrap();
+                call.is_early = staging
+                    .unmerged()
+                    .is_some_and(|it| *it != Unmerged::default());
+                call.replies.extend(replies);
+                if call.is_early {
+                    self.answered.push(call.batch.clone());
+                }
                 return self.request(id).into_iter().collect();
             }
             Output::Reply(WAIT, outcome) => {
@@ -346,23 +376,51 @@ impl Nodes {
     /// Sends command batches to their regions at the same time. Returns all replies, after one step of time or more.
     pub(crate) fn call_all(&mut self, batches: Vec<(u32, CommandBatch)>) -> Vec<Vec<Reply>> {
         for (region, batch) in batches {
-            self.last_call += 1;
-            let id = RequestId(self.last_call);
-            let call = Call {
-                batch,
-                replies: Vec::new(),
-            };
-            self.calls.insert(id, call);
+            let id = self.add_call(batch);
             if let Some(request) = self.request(id) {
                 self.input(region, request);
             }
         }
+        self.await_calls().map(|call| call.replies).collect()
+    }
+
+    /// Ends the cut, and sends command batches to a region as it begins to reveal its backlog. Returns their encoded replies, and whether
+    /// these came before all keys were merged.
+    pub(crate) fn call_in_reveal(
+        &mut self,
+        region: u32,
+        batches: Vec<CommandBatch>,
+    ) -> Vec<(Vec<u8>, bool)> {
+        let ids = batches.into_iter().map(|it| self.add_call(it)).collect();
+        self.calls_in_reveal = Some((region, ids));
+        self.cut_off = None;
+
+        let answer = |call: Call| (encode_all(&call.replies, 2).to_vec(), call.is_early);
+        self.await_calls().map(answer).collect()
+    }
+
+    fn add_call(&mut self, batch: CommandBatch) -> RequestId {
+        self.last_call += 1;
+        let id = RequestId(self.last_call);
+
+        let call = Call {
+            batch,
+            replies: Vec::new(),
+            is_early: false,
+        };
+        self.calls.insert(id, call);
+        id
+    }
+
+    fn await_calls(&mut self) -> impl Iterator<Item = Call> + use<> {
+        let deadline = Time(self.now).after(Duration::from_mins(1));
+
         self.step();
-        while (self.calls.values()).any(|call| call.replies.len() < call.batch.statements.len()) {
+        while !self.calls.values().all(Call::is_answered) {
+            assert!(Time(self.now) < deadline, "a call has no reply");
             self.step();
         }
-        let calls = std::mem::take(&mut self.calls).into_values();
-        calls.map(|call| call.replies).collect()
+        std::mem::take(&mut self.calls).into_values()
     }
 
     /// The reply to a command as the manual has it.
@@ -383,6 +441,17 @@ impl Nodes {
         let states: BTreeSet<_> = states.collect();
         assert_eq!(states.len(), 1, "{states:?}");
         self.bytes(0)
+    }
+
+    pub(crate) fn record(
+        &self,
+        region: u32,
+        key: &'static str,
+        element: Element,
+    ) -> Option<Record> {
+        let store = Records::open(SIZED, &self.machines[&region].store).unwrap();
+        let key = RecordKey::new(stored_key(0, &key.into()), element);
+        load_record(SIZED.records(), &key, &store).unwrap()
     }
 
     /// How many records a region stores, also tombstones.

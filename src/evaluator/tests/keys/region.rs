@@ -408,6 +408,7 @@ impl Region {
             changed: self.changed.replace(Vec::new()),
             applied,
             merged: Vec::new(),
+            unmerged: None,
             cancelled: std::mem::take(&mut self.cancelled),
             earliest_expiry: self
                 .machine

@@ -164,8 +164,8 @@ pub static LIMITS: [Limit; 20] = [
     Limit {
         name: "reveal_wait_ms",
         acts: Acts::AtRestart,
-        if_lower: "clients may see parts of transactions when a backlog takes longer to merge",
-        if_higher: "requests may time out while a backlog is merged",
+        if_lower: "until `sterna upgrade finish`, clients may see parts of transactions when a backlog takes longer to merge",
+        if_higher: "until `sterna upgrade finish`, requests may time out while a backlog is merged",
         range: Range::Number(0, DAY_MS, |raw| raw.reveal_wait_ms.as_ref()),
         get: |it| {
             Value::or_default(

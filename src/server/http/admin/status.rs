@@ -223,7 +223,8 @@ fn torn_warnings(topology: &Topology, view: &View) -> impl Iterator<Item = Strin
         (!names.is_empty()).then(|| {
             format!(
                 "until they have caught up, partitions of `{}` show some later writes of {region} without earlier ones, and parts of \
-                 transactions: their backlog has exceeded `staged_bytes_max` or `reveal_wait_ms`, or this region is being filled",
+                 transactions: their backlog has found no room within `staged_bytes_max` or on the disk, or has exceeded \
+                 `reveal_wait_ms` at cluster version 11, or this region is being filled",
                 names.join("`, `")
             )
         })

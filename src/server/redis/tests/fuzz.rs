@@ -195,6 +195,7 @@ fn eval(evaluator: &mut Evaluator, script: &str, input: &Input) -> String {
         changed: None,
         applied: 0,
         merged: Vec::new(),
+        unmerged: None,
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

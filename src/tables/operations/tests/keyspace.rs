@@ -384,6 +384,7 @@ impl Partition {
             changed: None,
             applied: 0,
             merged: Vec::new(),
+            unmerged: None,
             cancelled: Vec::new(),
             earliest_expiry: Wall(0),
             sweep: self.expires.then(|| Sweepable {

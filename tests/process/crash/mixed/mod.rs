@@ -31,8 +31,8 @@ use faults::{FAULTS, Fault};
 use membership::Change;
 
 const REGIONS: [&str; 3] = ["us", "eu", "ap"];
-/// A slow merge must not tear a partition, which would suspend W1. Logs are short, so that empty regions need scans.
-const LIMITS: &str = "reveal_wait_ms = 600000\nchanges_kept_ms = 5000\n";
+/// Logs are short, so that empty regions need scans.
+const LIMITS: &str = "changes_kept_ms = 5000\n";
 /// Writes of each client between two steps of a round. In a long round, the nodes have time to give up their connections.
 const SHORT_STEP_WRITES: u64 = 3;
 const LONG_STEP_WRITES: u64 = 10;

@@ -1042,7 +1042,7 @@ impl Simulation {
                 page_bytes_max: 1_000,
                 entry_bytes_max: 2_000,
                 reveal_step_bytes: 3_000,
-                // Disks may hang for longer than the default, and clients check that transactions are whole.
+                // At cluster version 11, a disk that hangs for longer than the default would let clients see parts of transactions.
                 reveal_wait: sterna_core::Duration::MAX,
                 merge_window: 1_000,
                 backlog_min: 2,

@@ -69,9 +69,11 @@ pub(crate) struct Network {
 pub(crate) fn settings(rng: &Rng) -> Settings {
     // Above the limit of staging, records arrive early and in any order. The rules of merging must hold then, too.
     let mut rng = rng.clone();
-    let staged_bytes_max = rng.choice([0, 2_000, u64::MAX]).unwrap_or(0);
+    let staged_bytes_max = rng.choice([0, 2_000, u64::MAX]);
     // With the first limit, most transactions travel in parts.
     let entry_bytes_max = rng.choice([150, 1_000, 1 << 20]).unwrap_or(0);
+    // With the first two, most backlogs are revealed by key.
+    let reveal_step_bytes = rng.choice([1, 1_000, 1 << 20]).unwrap_or(0);
 
     Settings {
         log_bytes_max: 600,
@@ -80,6 +82,7 @@ pub(crate) fn settings(rng: &Rng) -> Settings {
         page_bytes_max: 60,
         entry_bytes_max,
         staged_bytes_max,
+        reveal_step_bytes,
         pages_in_flight_max: 3,
         compare_every: Duration::from_secs(3),
         backlog_min: 2,

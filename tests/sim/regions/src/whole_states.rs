@@ -7,10 +7,11 @@ use bytes::Bytes;
 use fastrand::Rng;
 use sterna_core::node::{Query, QueryAnswer, answer};
 use sterna_core::replicate::{RegionMessage, Settings, StreamItem};
+use sterna_core::state::{Bucket, Inbound, Step};
 use sterna_core::{
-    CLUSTER_VERSION, Collection, Command, Data, Dot, Duration, Operation, Origin, Outcome,
-    PartitionId, ReadWhat, RegionId, Reply, StateMachine, Time, Timestamp, VersionVector, Wall,
-    Write, WriteOp,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Collection, Command, Data, Dot, Duration, Operation,
+    Origin, Outcome, PartitionId, ReadWhat, RegionId, Reply, StateMachine, Time, Timestamp,
+    VersionVector, Wall, Write, WriteOp,
 };
 
 use crate::network::{KEYSPACE, Network, Output, SimResult, rules, settings, text};
@@ -65,6 +66,8 @@ struct Simulation {
     filling: Option<RegionId>,
     /// The origins of which that region had a part, and which it could not reach, when it answered anti-entropy.
     shared_parts: BTreeSet<Origin>,
+    /// The changes that a torn region may have passed on. Nothing tells their receiver that it lacks their causes.
+    relayed_while_torn: VersionVector,
 }
 
 pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
@@ -85,7 +88,18 @@ fn run(mut simulation: Simulation) -> SimResult {
 }
 
 impl Simulation {
+    /// One seed in five reveals backlogs as the last release does.
     fn new(seed: u64, output: Output) -> SimResult<Self> {
+        let is_old = seed % 5 == 4;
+        let cluster_version = if is_old {
+            CLUSTER_VERSION_MIN
+        } else {
+            CLUSTER_VERSION
+        };
+        Self::at_version(cluster_version, seed, output)
+    }
+
+    fn at_version(cluster_version: u16, seed: u64, output: Output) -> SimResult<Self> {
         let mut rng = Rng::with_seed(seed);
         let count = rng.u32(2..=4);
         let may_overflow = rng.u8(..4) == 0;
@@ -95,11 +109,7 @@ impl Simulation {
         let settings = Settings {
             log_bytes_max,
             truncate_bytes_min: log_bytes_max,
-            staged_bytes_max: if may_overflow {
-                rng.u64(..5_000)
-            } else {
-                u64::MAX
-            },
+            staged_bytes_max: may_overflow.then(|| rng.u64(..5_000)),
             reveal_step_bytes: rng.u64(1..4_000),
             reveal_wait: if may_overflow {
                 Duration::from_millis(rng.u64(..500))
@@ -112,7 +122,6 @@ impl Simulation {
         let mut network = Network::new(rng, PARTITION, count, settings, output)?;
         network.may_need_repairs = false;
         for id in network.ids() {
-            let cluster_version = CLUSTER_VERSION;
             network
                 .region(id)?
                 .log
@@ -131,6 +140,7 @@ impl Simulation {
             tear: Tear::Never,
             lost: None,
             shared_parts: BTreeSet::new(),
+            relayed_while_torn: VersionVector::default(),
         })
     }
 
@@ -181,6 +191,7 @@ impl Simulation {
 
         let torn = Vec::from_iter(region.machine.state().torn());
         let is_torn = !torn.is_empty();
+        let applied = region.machine.state().coverage.applied.clone();
         let is_cut_off = torn
             .iter()
             .all(|it| !region.replicator.is_reachable(now, it.region));
@@ -199,6 +210,7 @@ impl Simulation {
         };
         if is_torn && self.network.messages.iter().any(is_passed_on) {
             self.tear = Tear::Open;
+            self.relayed_while_torn.join(&applied);
         }
         Ok(())
     }
@@ -225,25 +237,23 @@ impl Simulation {
     }
 
     fn write(&mut self, id: RegionId) -> SimResult {
-        while self.commit(id)? {}
+        while !self.is_revealing_by_key(id)? && self.commit(id)? {}
         if self.filling == Some(id) {
             return Ok(());
         }
-        let Some(mut before) = self.read(id)? else {
-            return Ok(());
-        };
 
+        let rng = &mut self.network.rng;
+        let keys: BTreeSet<u8> = (0..3).map(|_| rng.u8(..KEYS)).collect();
+        let mut before = self.await_keys(id, &keys)?;
         let causes = self
             .network
             .region(id)?
             .machine
             .state()
-            .coverage
-            .applied
-            .clone();
+            .shown()
+            .into_owned();
 
         let rng = &mut self.network.rng;
-        let keys: BTreeSet<u8> = (0..3).map(|_| rng.u8(..KEYS)).collect();
         let unique = Bytes::from(self.transactions.len().to_string());
         let ops: Vec<_> = keys
             .iter()
@@ -258,7 +268,7 @@ impl Simulation {
             rules: rules(false),
             writes: writes.collect(),
         };
-        self.network.region(id)?.log.push_back(command);
+        self.network.region(id)?.log.push_front(command);
         let Some(Reply::Written(results)) = self.network.commit(id)? else {
             return Err("a write was not answered".to_owned());
         };
@@ -281,8 +291,37 @@ impl Simulation {
         Ok(())
     }
 
-    /// All keys, as a client reads them. `None` if it must wait.
-    fn read(&mut self, id: RegionId) -> SimResult<Option<BTreeMap<u8, Shown>>> {
+    fn is_revealing_by_key(&mut self, id: RegionId) -> SimResult<bool> {
+        let state = self.network.region(id)?.machine.state();
+        Ok(state.staging.unmerged().is_some())
+    }
+
+    /// Lets the next steps of a reveal merge some keys first, as a leader does for its clients. Then reads all that it can.
+    fn await_keys(&mut self, id: RegionId, keys: &BTreeSet<u8>) -> SimResult<BTreeMap<u8, Shown>> {
+        loop {
+            let shown = self.read(id)?;
+            if keys.iter().all(|key| shown.contains_key(key)) {
+                return Ok(shown);
+            }
+
+            let wanted = keys.iter().map(|key| Bucket::of(&[*key]));
+            if let Some(Command::Receive {
+                inbound: Inbound::Step(_, step @ Step::Merge),
+                ..
+            }) = self.network.region(id)?.log.front_mut()
+            {
+                *step = Step::MergeFirst(wanted.collect());
+            }
+
+            self.network.tick(id)?;
+            if !self.commit(id)? {
+                return Err(format!("{} has stopped in a reveal", id.0));
+            }
+        }
+    }
+
+    /// The keys for which a client need not wait, as it reads them.
+    fn read(&mut self, id: RegionId) -> SimResult<BTreeMap<u8, Shown>> {
         let store = &self.network.region(id)?.store;
         let mut all = BTreeMap::new();
         for number in 0..KEYS {
@@ -299,7 +338,7 @@ impl Simulation {
             let query = Query::Client(KEYSPACE, Operation::Read { key, what }, Wall(0));
             let found = answer(PARTITION, 1, query, store);
             if found == QueryAnswer::Revealing {
-                return Ok(None);
+                continue;
             }
             let QueryAnswer::Client(Outcome::Read(data, _)) = found else {
                 return Err(format!("{found:?}"));
@@ -317,7 +356,7 @@ impl Simulation {
             }
             all.insert(number, shown);
         }
-        Ok(Some(all))
+        Ok(all)
     }
 
     fn check(&mut self, id: RegionId) -> SimResult {
@@ -338,16 +377,20 @@ impl Simulation {
             .any(|it| may_tear || self.shared_parts.contains(&it))
         {
             self.tear = Tear::Open;
+            self.relayed_while_torn.join(&state.coverage.applied);
         }
 
-        let applied = state.coverage.applied.clone();
+        let applied = state.shown().into_owned();
+        let is_revealing_at_once =
+            state.staging.is_revealing() && state.staging.unmerged().is_none();
         if self.tear == Tear::Open {
             return Ok(());
         }
 
-        let Some(shown) = self.read(id)? else {
+        let shown = self.read(id)?;
+        if is_revealing_at_once && shown.is_empty() {
             return Ok(());
-        };
+        }
         for (key, shown) in shown {
             let expected = self.expected(key, &applied);
             if shown != expected {
@@ -378,7 +421,8 @@ impl Simulation {
     }
 
     fn check_causes(&self, id: RegionId, applied: &VersionVector) -> SimResult {
-        let mut changes = self.transactions.iter().flatten();
+        let changes = self.transactions.iter().flatten();
+        let mut changes = changes.filter(|it| !self.relayed_while_torn.covers(it.dot));
         let is_early = |it: &&Change| applied.covers(it.dot) && !applied.includes(&it.causes);
 
         match changes.find(is_early) {
@@ -482,6 +526,32 @@ fn draw(key: u8, before: Option<&Shown>, unique: &Bytes, rng: &mut Rng) -> Write
 mod tests {
     use super::*;
 
+    /// Runs a seed that has found a fault while backlogs were revealed as at cluster version 11. It still takes that course there.
+    fn rerun(seed: u64, is_causal: bool) {
+        for cluster_version in [CLUSTER_VERSION_MIN, CLUSTER_VERSION] {
+            let mut simulation =
+                Simulation::at_version(cluster_version, seed, Output::Nothing).unwrap();
+            simulation.network.is_causal = is_causal;
+            assert_eq!(run(simulation), Ok(()), "seed {seed} at {cluster_version}");
+        }
+    }
+
+    #[test]
+    fn clients_write_while_other_keys_are_not_merged() {
+        let writes_early = |seed| {
+            let mut simulation = Simulation::new(seed, Output::Nothing).unwrap();
+            (0..STEPS).any(|_| {
+                let before = simulation.transactions.len();
+                simulation.step().unwrap();
+
+                let written = simulation.transactions[before..].iter().flatten().next();
+                let writer = written.map(|it| it.dot.origin.region);
+                writer.is_some_and(|id| simulation.read(id).unwrap().len() < KEYS.into())
+            })
+        };
+        assert!((0..50).filter(|seed| writes_early(*seed)).count() >= 10);
+    }
+
     #[test]
     fn fixed_seeds_keep_causal_order() {
         for seed in 0..200 {
@@ -497,11 +567,7 @@ mod tests {
     #[test]
     fn anti_entropy_shares_a_part_only_while_the_rest_is_out_of_reach() {
         for seed in [27_090_799, 27_091_228] {
-            assert_eq!(
-                run_causal_seed(seed, Output::Nothing),
-                Ok(()),
-                "seed {seed}"
-            );
+            rerun(seed, true);
         }
     }
 
@@ -540,7 +606,7 @@ mod tests {
     #[test]
     fn a_region_reports_a_late_tear() {
         for seed in [2_087, 2_384] {
-            assert_eq!(run_seed(seed, Output::Nothing), Ok(()), "seed {seed}");
+            rerun(seed, false);
         }
     }
 
@@ -548,11 +614,7 @@ mod tests {
     #[test]
     fn a_region_reports_an_early_removal() {
         for seed in [1_213, 3_909] {
-            assert_eq!(
-                run_causal_seed(seed, Output::Nothing),
-                Ok(()),
-                "seed {seed}"
-            );
+            rerun(seed, true);
         }
     }
 

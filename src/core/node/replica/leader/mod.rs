@@ -43,6 +43,7 @@ use eviction::Evictions;
 use reads::Read;
 use regions::change_times::ChangeTimes;
 use regions::numbering::Renumbering;
+use regions::reveals::WantedBuckets;
 use regions::waits::RegionWaits;
 use regions::watermarks::WatermarkExchange;
 use tracking::expiries::Expiries;
@@ -58,6 +59,7 @@ pub(crate) struct Leader {
     reads: Vec<Read>,
     evaluations: Evaluations,
     region_waits: RegionWaits,
+    wanted: WantedBuckets,
     evictions: Evictions,
     /// Exists while clients cache keys.
     expiries: Option<Expiries>,
@@ -211,7 +213,7 @@ impl Leading<'_> {
         step: &mut StepContext<'_>,
     ) {
         self.invalidate_merged(reply, step);
-        self.leader.evaluations.on_applied(reply, step);
+        self.leader.evaluations.on_applied(reply, state, step);
         let wake = |ready, step: &mut StepContext<'_>| self.leader.evaluations.wake(ready, step);
         self.rounds.on_applied(position, state, step, wake);
         self.on_merged(reply, step);
@@ -221,7 +223,11 @@ impl Leading<'_> {
     pub(crate) fn propose(&mut self, command: &Command) -> Option<LogIndex> {
         let before = self.raft.last();
         let must_wait = self.awaits_numbering_for(command) || self.must_wait(command);
-        let proposal = (!must_wait).then(|| self.raft.propose(encode(command)));
+        let proposal = (!must_wait).then(|| {
+            let with_wanted = self.with_wanted_buckets(command);
+            let entry = encode(with_wanted.as_ref().unwrap_or(command));
+            self.raft.propose(entry)
+        });
         let Some(Ok(position)) = proposal else {
             if let Some(replicator) = &mut self.leader.replicator {
                 replicator.on_proposal_rejected();

@@ -165,7 +165,7 @@ impl Leading<'_> {
         } else if let Operation::OutcomeQuery(_, attempt) = &pending.request.operation {
             self.answer_outcome_query(**attempt, pending, step);
         } else if let Operation::AwaitChanges(..) = pending.request.operation {
-            let outcome = Outcome::Replicated(state.coverage.applied.clone());
+            let outcome = Outcome::Replicated(state.shown().into_owned());
             pending.reply(outcome, &mut step.services.outputs);
         } else {
             self.queries.read(at, pending, step);

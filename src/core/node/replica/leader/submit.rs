@@ -85,12 +85,13 @@ impl Leading<'_> {
             return refuse(pending, Outcome::Refused(Refusal::KeyspaceElsewhere), step);
         }
 
+        let awaits_reveal = self.awaits_reveal(&pending.request.operation);
         let (leader, requests) = (&mut *self.leader, &mut step.services.requests);
         if let Operation::StopWaiting(_, since) = pending.request.operation {
             leader.evaluations.on_client_gone(since, step);
             pending.reply(SEND_AGAIN, &mut step.services.outputs);
-        } else if self.applied.may_be_revealing(Some(leader.term)) {
-            leader.region_waits.hold(pending, requests);
+        } else if awaits_reveal {
+            leader.hold_for_reveal(pending, &self.applied.state, requests);
         } else if pending.request.operation.is_task() {
             leader.evaluations.push(pending, requests);
         } else if pending.is_write() {

@@ -25,6 +25,7 @@ impl Leading<'_> {
         let (Some(rules), Some(_)) = (rules, &self.leader.replicator) else {
             return false;
         };
+        self.hold_queued(&mut step.services.requests);
         let queue = &mut self.leader.writes;
         queue.retain(|it| keep_unless_fenced(*it, &self.leader.fences, step));
 

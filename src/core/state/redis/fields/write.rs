@@ -130,7 +130,7 @@ impl RedisKeys<'_> {
             deadline.take_if(|it| write.is_swept && it.due_at() <= now);
             if let Some(deadline) = &mut deadline {
                 // The records no longer name the deadlines that were removed.
-                deadline.seen.join(&self.data.state().coverage.applied);
+                deadline.seen.join(&self.data.state().shown_in(change.key));
                 deadline.shows_latest = shows_latest;
                 deadline.shown.take_if(|_| shows_latest);
             }

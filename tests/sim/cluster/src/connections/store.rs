@@ -166,6 +166,7 @@ impl Simulation {
             changed: None,
             applied: 0,
             merged: Vec::new(),
+            unmerged: None,
             cancelled: Vec::new(),
             earliest_expiry: sterna_core::Wall(0),
             sweep: None,

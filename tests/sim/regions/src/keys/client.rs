@@ -32,6 +32,7 @@ pub(crate) fn round(region: RegionId, time: KeyTime) -> EvalRound {
         changed: None,
         applied: 0,
         merged: Vec::new(),
+        unmerged: None,
         cancelled: Vec::new(),
         earliest_expiry: sterna_core::Wall(0),
         sweep: None,

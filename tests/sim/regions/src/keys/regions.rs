@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use sterna_core::evaluation::{EvalRound, Evaluate as _, EvictionWork, RegionRank, Victim};
 use sterna_core::replicate::Settings;
-use sterna_core::state::{CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
+use sterna_core::state::{Bucket, CandidatesQuery, End, KeyTime, KeyView, Ttl, audit, candidates};
 use sterna_core::{
     CLUSTER_VERSION, CLUSTER_VERSION_MIN, Capacity, Command, Element, Eviction, Feature,
     FeedExpiry, Memory, Record, RecordKey, RegionId, Reply, State, Timestamp, VersionVector, Wall,
@@ -446,9 +446,16 @@ impl Regions {
             return Ok(());
         }
         let views = self.stored(id)?;
-        let applied = &self.network.region(id)?.machine.state().coverage.applied;
-        let mut all = self.histories.values().zip(&views);
-        all.try_for_each(|(history, view)| history.check_meanwhile(view, applied))
+        let state = self.network.region(id)?.machine.state();
+
+        // No client gets a key that a reveal has yet to merge.
+        let unmerged = state.staging.unmerged();
+        let is_served =
+            |key: &str| unmerged.is_none_or(|it| !it.holds_up(Bucket::of(key.as_bytes())));
+
+        let all = self.histories.iter().zip(&views);
+        all.filter(|((key, _), _)| is_served(key))
+            .try_for_each(|((_, history), view)| history.check_meanwhile(view, &state.shown()))
     }
 
     /// Notes the deadlines that a region sees passed, when clients change these keys.

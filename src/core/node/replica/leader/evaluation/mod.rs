@@ -20,7 +20,7 @@ use crate::node::replica::proposed::Rounds;
 use crate::node::requests::{Effect, Pending, Reason, RequestStage, Requests, Ticket};
 use crate::node::services::StepContext;
 use crate::replicate::LocalState;
-use crate::state::Reply;
+use crate::state::{Reply, State};
 use crate::{Duration, Element, RecordKey, Time, Wall};
 
 use blocked_clients::{BlockedClients, since};
@@ -36,7 +36,7 @@ const IDLE_ROUND_EVERY: Duration = Duration::from_secs(2);
 const MERGES_MAX: usize = 8;
 /// Merges pause for a round once they have changed this many records since the last one.
 const MERGED_RECORDS_THRESHOLD: usize = 10_000;
-/// No round begins during a reveal. If that changes more records, the evaluator starts afresh, and sends no notifications of them.
+/// No round begins during a reveal of cluster version 11. If that changes more records, the evaluator starts afresh, and sends no notifications of them.
 const MERGED_RECORDS_MAX: usize = 1 << 19;
 
 /// The command batches of a partition that are in no round.
@@ -91,6 +91,11 @@ impl Evaluations {
         let has_waited =
             (!self.queue.is_empty() || self.jobs.has_load()) && self.merges >= MERGES_MAX;
         rounds.is_evaluating() || self.jobs.has_removal() || has_waited || self.has_many_changes()
+    }
+
+    /// Whether command batches wait, and a merge has had the last turn.
+    pub(super) fn is_round_due(&self) -> bool {
+        !self.queue.is_empty() && self.merges > 0
     }
 
     /// Whether notifications would be lost unless a round begins soon.
@@ -206,8 +211,21 @@ impl Evaluations {
         }
     }
 
+    /// Resumes the command batches whose keys a reveal has merged.
+    fn release_revealed(&mut self, state: &State, requests: &mut Requests) {
+        let unmerged = state.staging.unmerged();
+        let is_over = |awaited| match awaited {
+            Awaited::Bucket(bucket) => unmerged.is_none_or(|it| !it.holds_up(bucket)),
+            Awaited::Reveal => unmerged.is_none(),
+            Awaited::Job(_) | Awaited::WriteBudget | Awaited::Prefetch(_) => false,
+        };
+        self.release(is_over, requests);
+    }
+
     /// Notes what a merge has changed.
-    pub(super) fn on_applied(&mut self, reply: &Reply, step: &mut StepContext<'_>) {
+    pub(super) fn on_applied(&mut self, reply: &Reply, state: &State, step: &mut StepContext<'_>) {
+        self.release_revealed(state, &mut step.services.requests);
+
         if let Reply::Merged { changed, .. }
         | Reply::Repaired { changed, .. }
         | Reply::Scanned { changed, .. } = reply

@@ -38,6 +38,7 @@ impl Leading<'_> {
         self.serve_trackers(step);
         self.answer_confirmed(step);
         self.enforce_capacity(step);
+        self.hold_queued(&mut step.services.requests);
         self.begin_round(step);
     }
 
@@ -94,7 +95,7 @@ impl Leading<'_> {
         // The evaluator knows the unapplied effects of its own rounds, but must wait until a merge or other entry is applied.
         let cache_has_log = evaluations.is_cache_valid() && evaluations.last == Some(last);
         let is_current = store_has_log || cache_has_log;
-        let is_whole = !applied.cache.is_emptying() && !applied.staging.is_revealing();
+        let is_whole = !applied.cache.is_emptying() && !applied.staging.holds_up_all();
         if is_busy || !is_current || !is_whole {
             return;
         }
@@ -153,6 +154,7 @@ impl Leading<'_> {
             time,
             changed,
             merged: evaluations.merged.take().unwrap_or_default(),
+            unmerged: applied.staging.unmerged().cloned(),
             applied: self.rounds.applied,
             cancelled: evaluations.parked.take_cancelled(),
             earliest_expiry: local.earliest_expiry.unwrap_or(Wall(u64::MAX)),
@@ -267,8 +269,11 @@ impl Leading<'_> {
             let Some(batch) = *task else { continue };
             if let Evaluated::Deferred(awaited) = *result {
                 *task = None;
-                let stage = RequestStage::Queued(Reason::Job);
+                let stage = RequestStage::Queued(reason_for(awaited));
                 step.services.requests.set_stage(batch, stage);
+                if let Awaited::Bucket(bucket) = awaited {
+                    self.leader.wanted.extend([bucket]);
+                }
                 evaluations.parked.push(awaited, batch);
                 continue;
             }
@@ -293,6 +298,9 @@ impl Leading<'_> {
                 step.services.requests.set_stage(batch, stage);
             }
         }
+        self.leader.wanted.extend(evaluation.wanted.drain(..));
+        evaluations.release_revealed(&self.applied.state, &mut step.services.requests);
+
         evaluations.jobs.clone_from(&evaluation.jobs);
         let is_over = |it| matches!(it, Awaited::Job(job) if !evaluation.jobs.contains(job));
         let retried = evaluations.parked.release(is_over);
@@ -333,6 +341,13 @@ impl Leading<'_> {
     fn abort_unproposed(&mut self, step: &mut StepContext<'_>) {
         let evaluations = &mut self.leader.evaluations;
         evaluations.abort_unproposed(self.rounds, &mut step.services.requests);
+    }
+}
+
+fn reason_for(awaited: Awaited) -> Reason {
+    match awaited {
+        Awaited::Bucket(_) | Awaited::Reveal => Reason::Reveal,
+        Awaited::Job(_) | Awaited::WriteBudget | Awaited::Prefetch(_) => Reason::Job,
     }
 }
 

@@ -6,7 +6,7 @@ use crate::node::services::StepContext;
 use crate::node::store::Query;
 use crate::replicate::RegionMessage;
 use crate::state::KeyTime;
-use crate::{RegionId, Wall};
+use crate::{Eviction, RegionId, Wall};
 
 use super::{Action, EvictionInput, Evictions};
 
@@ -38,6 +38,13 @@ impl Leading<'_> {
             self.leader.evictions = Evictions::default();
             return;
         };
+
+        // During a reveal, each region has all its own keys and only some of the others. So the regions would evict different keys, and
+        // together far too many. Neither clients nor the reveal wait for space meanwhile.
+        if capacity.eviction != Eviction::Never && state.staging.unmerged().is_some() {
+            return self.leader.evictions.pause();
+        }
+
         let now = step.clocks.time;
         let regions = replicator.regions().copied();
         // After an election or a change of the layout, no region has been heard yet.

@@ -218,6 +218,12 @@ impl Evictions {
         action
     }
 
+    /// Lifts the limit until the next [`Evictions::advance`], but goes on noting the uses of keys.
+    pub(super) fn pause(&mut self) {
+        self.capacity = None;
+        self.phase = Phase::default();
+    }
+
     /// Begins the next pass if it is due.
     fn begin_pass(
         &mut self,

@@ -3,7 +3,7 @@
 
 pub(super) mod change_times;
 pub(super) mod numbering;
-mod reveals;
+pub(super) mod reveals;
 pub(super) mod sessions;
 mod streams;
 pub(super) mod waits;

@@ -32,7 +32,7 @@ impl Renumbering {
 }
 
 /// Whether applying a command may take change numbers of this region. The steps of a reveal may, too, but no incarnation can begin
-/// before they have ended.
+/// between them.
 fn takes_numbers(command: &Command) -> bool {
     command.is_merge() && !command.is_step()
         || matches!(command, Command::Sweep | Command::Erase(_))
@@ -81,7 +81,7 @@ impl Leading<'_> {
         }
 
         let is_due = renumbering.is_wanted && now.since(since) >= CONFIRMATION_WAIT;
-        if is_due && !renumbering.is_proposed && !state.staging.is_merging() {
+        if is_due && !renumbering.is_proposed && state.staging.may_discard() {
             let origin = replicator.next_origin(state, step.clocks.wall);
             let index = self.propose(&Command::StartIncarnation { origin });
             self.leader.renumbering.is_proposed = index.is_some();

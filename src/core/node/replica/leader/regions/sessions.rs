@@ -67,9 +67,7 @@ impl<'a> Knowledge<'a> {
         let origin = dependency.origin;
         let stored = self.state.complete_until.get(&origin).copied();
         let stored = stored.filter(|it| *it <= self.timestamp_limit);
-        let reached = self
-            .watermarks
-            .last_reached(origin, &self.state.coverage.applied);
+        let reached = self.watermarks.last_reached(origin, &self.state.shown());
 
         let complete_until = stored.max(reached.map(|it| it.timestamp));
         complete_until >= Some(dependency.timestamp) && !self.lacks_earlier_incarnation(origin)
@@ -80,9 +78,9 @@ impl<'a> Knowledge<'a> {
             return false;
         };
 
-        let applied = &self.state.coverage.applied;
+        let shown = self.state.shown();
         self.watermarks.of(dependency.at).any(|it| {
-            (it.since..=it.timestamp).contains(&time) && it.is_reached(dependency.origin, applied)
+            (it.since..=it.timestamp).contains(&time) && it.is_reached(dependency.origin, &shown)
         })
     }
 
@@ -96,7 +94,7 @@ impl<'a> Knowledge<'a> {
         status.coverage.applied.iter().any(|dot| {
             dot.origin.region == region
                 && Some(&dot.origin.incarnation) != current
-                && !self.state.coverage.applied.covers(dot)
+                && !self.state.shown().covers(dot)
         })
     }
 }

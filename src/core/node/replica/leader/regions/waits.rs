@@ -21,6 +21,8 @@ struct IncomingWait {
     dependencies: Vec<Dependency>,
     /// The end of the wait that the client has allowed. The request may then be answered in another region.
     until: Option<Time>,
+    /// If it waits for a reveal: the number of steps that were applied when it began to.
+    held_at_step: Option<u64>,
     ticket: Ticket,
 }
 
@@ -30,7 +32,7 @@ impl IncomingWait {
         self.unanswered.is_empty() && self.dependencies.is_empty()
     }
 
-    /// Whether it waits only for the end of a reveal.
+    /// Whether it waits only for a reveal.
     fn is_held(&self) -> bool {
         self.knows_all_changes() && self.needed.is_empty()
     }
@@ -127,8 +129,7 @@ impl RegionWaits {
                 to_ask.push((region, Timestamp::ZERO));
             }
         }
-        if to_ask.is_empty() && dependencies.is_empty() && state.coverage.applied.includes(&needed)
-        {
+        if to_ask.is_empty() && dependencies.is_empty() && state.shown().includes(&needed) {
             return Some(pending);
         }
 
@@ -153,18 +154,20 @@ impl RegionWaits {
             unanswered: to_ask.into_iter().map(|(region, _)| region).collect(),
             dependencies,
             until: Some(until),
+            held_at_step: None,
             ticket,
         });
         None
     }
 
-    /// Lets a request wait for the end of a reveal.
-    pub(crate) fn hold(&mut self, pending: Pending, requests: &mut Requests) {
+    /// Lets a request wait for the next step of a reveal.
+    pub(super) fn hold(&mut self, pending: Pending, state: &State, requests: &mut Requests) {
         self.incoming.push(IncomingWait {
             needed: VersionVector::default(),
             unanswered: Vec::new(),
             dependencies: Vec::new(),
             until: None,
+            held_at_step: Some(state.staging.steps()),
             ticket: requests.queue(pending, Reason::Reveal),
         });
     }
@@ -215,13 +218,16 @@ impl RegionWaits {
 
     /// Takes back the requests whose changes have arrived.
     pub(super) fn take_arrived(&mut self, state: &State) -> Vec<Ticket> {
-        if state.staging.is_revealing() {
+        if state.staging.holds_up_all() {
             return Vec::new();
         }
 
-        let applied = &state.coverage.applied;
-        let is_over =
-            |wait: &mut IncomingWait| wait.knows_all_changes() && applied.includes(&wait.needed);
+        let shown = state.shown();
+        let running_step = state.staging.unmerged().map(|_| state.staging.steps());
+        let is_over = |wait: &mut IncomingWait| {
+            let awaits_step = running_step.is_some() && wait.held_at_step == running_step;
+            wait.knows_all_changes() && shown.includes(&wait.needed) && !awaits_step
+        };
         let over = self.incoming.extract_if(.., is_over);
         over.map(|wait| wait.ticket).collect()
     }
