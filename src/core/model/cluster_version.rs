@@ -72,6 +72,8 @@ pub enum Feature {
     CausalByDefault,
     /// A large backlog is revealed key by key, so no request needs to see a part of it, or to wait for all of it.
     RevealsByKey,
+    /// The log entry of an edited string has only the changed bytes.
+    Patches,
 }
 
 impl Feature {
@@ -108,6 +110,7 @@ impl Feature {
             | Self::ArrivalOrder
             | Self::CausalByDefault
             | Self::RevealsByKey
+            | Self::Patches
             | Self::QuestionLane => 12,
         }
     }

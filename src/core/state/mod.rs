@@ -108,6 +108,7 @@ pub use redis::change::{Deletion, KeyChange};
 pub use redis::deadlines::ExpireIf;
 pub use redis::fields::view::FieldTtl;
 pub use redis::fields::write::FieldTtlChange;
+pub use redis::patch::Patch;
 pub use redis::plain::PlainString;
 pub(crate) use redis::update::whole_update;
 pub use redis::update::{End, Intent, Keep, KeyUpdate, Life, Ttl};

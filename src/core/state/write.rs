@@ -358,6 +358,11 @@ impl<'a> Writer<'a> {
                 self.redis()
                     .update_key(update, *life, *dependent, change, store)?;
             }
+            WriteOp::PatchedUpdate(update, life, dependent, patch) => {
+                let update = self.redis().unpatched(&write.key, (update, patch), store)?;
+                self.redis()
+                    .update_key(&update, *life, *dependent, change, store)?;
+            }
             WriteOp::Edit(edit) => result = self.elements().edit(write, edit, change, store)?,
             WriteOp::Tables(effects) => Tables::new(self.data).apply(effects, change, store)?,
             WriteOp::Flush(database) => self.redis().note_flush(*database, change.timestamp),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::tables::Effect;
 use crate::{Collection, Dot, Element, Limits, Timestamp, TrimRange, VersionVector, Wall};
 
-use super::{Edit, KeyChange, KeyUpdate, Life};
+use super::{Edit, KeyChange, KeyUpdate, Life, Patch};
 
 /// An atomic write of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -109,6 +109,13 @@ pub enum WriteOp {
         Life,
         usize,
     ),
+    /// Like [`WriteOp::DependentUpdate`]. The new string of the update is empty, and stands for the stored one with this patch.
+    PatchedUpdate(
+        #[serde(with = "crate::state::whole_update")] Box<KeyUpdate>,
+        Life,
+        usize,
+        Box<Patch>,
+    ),
 }
 
 impl WriteOp {
@@ -132,6 +139,7 @@ impl WriteOp {
             | Self::LifecycleUpdate(update, ..)
             | Self::CausalUpdate(update, _)
             | Self::DependentUpdate(update, ..) => update.elements.size(),
+            Self::PatchedUpdate(update, .., patch) => update.elements.size() + patch.size(),
             Self::Delete { .. }
             | Self::Add(_)
             | Self::ResetCounter
@@ -150,7 +158,8 @@ impl WriteOp {
             Self::Update(update)
             | Self::LifecycleUpdate(update, ..)
             | Self::CausalUpdate(update, _)
-            | Self::DependentUpdate(update, ..) => update.elements.elements(),
+            | Self::DependentUpdate(update, ..)
+            | Self::PatchedUpdate(update, ..) => update.elements.elements(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Add(_)
@@ -183,7 +192,8 @@ impl WriteOp {
             Self::Update(update)
             | Self::LifecycleUpdate(update, ..)
             | Self::CausalUpdate(update, _)
-            | Self::DependentUpdate(update, ..) => {
+            | Self::DependentUpdate(update, ..)
+            | Self::PatchedUpdate(update, ..) => {
                 update.elements.put.is_empty() && update.elements.add.is_empty()
             }
             Self::Edit(edit) => !matches!(**edit, Edit::Element { new: Some(_), .. }),

@@ -16,6 +16,7 @@ mod sweep;
 mod watch_checks;
 pub(crate) mod watches;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use sterna_core::evaluation::{
     Access, CommandBatch, EvalRound, Evaluation, RegionRank, Reply, Wanted,
 };
 use sterna_core::state::{
-    Bucket, Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life, Unmerged,
+    Bucket, Claim, ExpireIf, KeyType, KeyUpdate, LARGE_VALUE_BYTES, Life, Patch, Unmerged,
 };
 use sterna_core::{
     Eviction, Feature, PartitionId, RegionId, Time, Timestamp, Wall, Write, WriteOp,
@@ -86,6 +87,8 @@ pub(crate) struct Db<'a> {
     extra_bytes: usize,
     /// Keys that the current command may have changed, as they are stored.
     touched: Vec<Bytes>,
+    /// The long strings that this round has edited, by their stored keys, as they were before it.
+    edited: BTreeMap<Bytes, Bytes>,
     /// The deletions of expired keys.
     swept: Vec<Write>,
     swept_fields: Vec<Write>,
@@ -152,6 +155,7 @@ impl<'a> Db<'a> {
             effects_bytes_max: round.effects_bytes_max,
             extra_bytes: 0,
             touched: Vec::new(),
+            edited: BTreeMap::new(),
             swept: Vec::new(),
             swept_fields: Vec::new(),
             flushed: Vec::new(),
@@ -484,6 +488,10 @@ impl<'a> Db<'a> {
             self.cache.load_emptied(&self.stored(key), &self.source)?;
         }
 
+        if text.len() >= Patch::STRING_BYTES_MIN && keeps_expiry {
+            self.note_edit(key)?;
+        }
+
         let object = self.object_mut(key, LoadScope::TYPE)?;
         let expires = object.expires().filter(|_| keeps_expiry);
         let is_created = !keeps_expiry || object.value().is_none();
@@ -497,6 +505,19 @@ impl<'a> Db<'a> {
         }
         if is_created {
             self.on_created(key);
+        }
+        Ok(())
+    }
+
+    /// Keeps the stored text of a string that is about to change, so that the log needs only a [`Patch`].
+    fn note_edit(&mut self, key: &Bytes) -> Result<()> {
+        if !self.supports(Feature::Patches) {
+            return Ok(());
+        }
+
+        let value = self.object(key, LoadScope::TYPE)?.value();
+        if let Some(stored) = value.and_then(Text::of).and_then(Text::stored).cloned() {
+            self.edited.insert(self.stored(key), stored);
         }
         Ok(())
     }
@@ -616,6 +637,7 @@ impl<'a> Db<'a> {
         writes.extend(flushes);
         let (mut ready, mut written, notifies) = (Vec::new(), Vec::new(), self.notifies());
         let (life, slice) = (self.life, self.source.sizes.slice);
+        let edited = std::mem::take(&mut self.edited);
         let visit = |key: &Bytes, object: Option<&Object>, update: Option<(KeyUpdate, Life)>| {
             let ready_count = object
                 .zip(update.as_ref())
@@ -631,7 +653,10 @@ impl<'a> Db<'a> {
                     expires: object.expires(),
                 });
             }
-            writes.extend(update.map(|(update, life)| Write::update(key.clone(), update, life)));
+            writes.extend(update.map(|(update, life)| match edited.get(key) {
+                Some(stored) => Write::edit(key.clone(), update, life, stored),
+                None => Write::update(key.clone(), update, life),
+            }));
         };
         let leaves_expired = Feature::LateRenewals.is_in(self.cluster_version)
             && !life.is_single_region

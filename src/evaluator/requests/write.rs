@@ -103,6 +103,7 @@ fn apply(db: &mut Db<'_>, write: &KeyWrite) -> Result<KeyAnswer> {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
         | WriteOp::DependentUpdate(..)
+        | WriteOp::PatchedUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

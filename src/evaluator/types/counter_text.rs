@@ -90,6 +90,11 @@ impl CounterText {
         self.text.as_ref()
     }
 
+    /// The text in the record, unless the current round has replaced it.
+    pub(crate) fn stored(&self) -> Option<&Bytes> {
+        self.text.as_ref().filter(|_| !self.is_set)
+    }
+
     /// Resets the counter before a sketch or a mask is added to it.
     pub(crate) fn restart_counter(&mut self) {
         self.is_reset |= self.added.is_some();

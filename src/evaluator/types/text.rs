@@ -32,6 +32,11 @@ impl Text {
         self.union().unwrap_or_else(|| self.value.text())
     }
 
+    /// See [`CounterText::stored`].
+    pub(crate) fn stored(&self) -> Option<&Bytes> {
+        self.value.stored()
+    }
+
     /// Loads what regions have added. The written text must be loaded before, as its record comes first.
     fn load_added(&mut self, added: &Added) {
         self.value.load_added(Some(added));

@@ -51,6 +51,7 @@ impl ClientWrite {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
             | WriteOp::DependentUpdate(..)
+            | WriteOp::PatchedUpdate(..)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)
             | WriteOp::PutSiblings { .. }
@@ -89,6 +90,7 @@ fn idempotency_id(client_key: &[u8], op: &WriteOp, key: &[u8]) -> u128 {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
         | WriteOp::DependentUpdate(..)
+        | WriteOp::PatchedUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)
@@ -114,6 +116,7 @@ pub(super) fn write_label(op: &WriteOp) -> Op {
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
         | WriteOp::DependentUpdate(..)
+        | WriteOp::PatchedUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

@@ -42,6 +42,7 @@ impl WriteKind {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
             | WriteOp::DependentUpdate(..)
+            | WriteOp::PatchedUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

@@ -53,6 +53,7 @@ pub(super) fn check_elements(limits: &Limits, op: &WriteOp) -> Result<(), Error>
         | WriteOp::LifecycleUpdate(..)
         | WriteOp::CausalUpdate(..)
         | WriteOp::DependentUpdate(..)
+        | WriteOp::PatchedUpdate(..)
         | WriteOp::Edit(_)
         | WriteOp::Tables(_)
         | WriteOp::SetCounter(..)

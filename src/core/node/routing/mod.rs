@@ -162,6 +162,7 @@ impl Node {
             | WriteOp::LifecycleUpdate(..)
             | WriteOp::CausalUpdate(..)
             | WriteOp::DependentUpdate(..)
+            | WriteOp::PatchedUpdate(..)
             | WriteOp::Edit(_)
             | WriteOp::Tables(_)
             | WriteOp::SetCounter(..)

@@ -13,6 +13,7 @@ pub(super) mod floors;
 pub(super) mod life;
 pub(super) mod merging;
 pub(super) mod old_expiry;
+pub(super) mod patch;
 pub(super) mod plain;
 #[cfg(test)]
 mod tests;

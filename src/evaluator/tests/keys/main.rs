@@ -7,6 +7,7 @@ mod cleared_sums;
 mod contention;
 mod costs;
 mod counting;
+mod edits;
 mod eviction;
 mod field_deadlines;
 mod flush_log;

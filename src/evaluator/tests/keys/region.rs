@@ -65,6 +65,8 @@ pub(crate) struct Region {
     pub(crate) reads: Cell<usize>,
     /// How many records the state machine has read.
     pub(crate) applied_reads: usize,
+    /// The encoded size of the last round's writes.
+    pub(crate) logged_bytes: usize,
     /// What the evaluator and the state machine have asked of the store.
     pub(crate) cost: RefCell<Cost>,
     /// The loads that the next round ends.
@@ -134,6 +136,7 @@ impl Region {
             claims: RecentClaims::default(),
             reads: Cell::new(0),
             applied_reads: 0,
+            logged_bytes: 0,
             cost: RefCell::default(),
             cancelled: Vec::new(),
             form: Task::commands,
@@ -457,6 +460,7 @@ impl Region {
                 writes = writes.into_iter().map(as_of_version_8).collect();
             }
 
+            self.logged_bytes = codec::size(&writes);
             self.apply(&Command::Write {
                 clock,
                 rules: RULES,
