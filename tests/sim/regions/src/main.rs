@@ -6,6 +6,7 @@ mod keys;
 mod mutants;
 mod network;
 mod reader;
+mod retries;
 mod simulation;
 mod tables;
 mod whole_states;
@@ -24,7 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// recovered from an old state. When all faults have ended, all regions must be equal and match the history of
 /// acknowledged writes. Some runs begin with log entries of an earlier release, which no other region has received yet.
 ///
-/// Each seed runs six times: with writes of HTTP clients, with commands of Redis clients, with tables in up to four partitions, with
+/// Each seed runs seven times: with writes of HTTP clients, with their retries in other regions, with commands of Redis clients, with tables in up to four partitions, with
 /// transfers between accounts in 16, with transactions of which other regions must show a prefix, and with these in causal order.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
@@ -51,6 +52,7 @@ struct Arguments {
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Protocol {
     Http,
+    Retries,
     Redis,
     Tables,
     Transfers,
@@ -96,6 +98,7 @@ fn main() -> ExitCode {
 fn run_seed(seed: u64, only: Option<Protocol>, output: Output) -> SimResult {
     match only {
         Some(Protocol::Http) => simulation::run_seed(seed, output),
+        Some(Protocol::Retries) => retries::run_seed(seed, output),
         Some(Protocol::Redis) => keys::run_seed(seed, output),
         Some(Protocol::Tables) => tables::run_seed(seed, output),
         Some(Protocol::Transfers) => tables::transfers::run_seed(seed, output),
@@ -104,6 +107,7 @@ fn run_seed(seed: u64, only: Option<Protocol>, output: Output) -> SimResult {
         None => [
             keys::run_seed,
             simulation::run_seed,
+            retries::run_seed,
             tables::run_seed,
             tables::transfers::run_seed,
             whole_states::run_seed,

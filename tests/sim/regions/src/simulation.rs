@@ -40,8 +40,8 @@ fn member_of(kind: Kind) -> Element {
     }
 }
 
-struct Simulation {
-    network: Network,
+pub(crate) struct Simulation {
+    pub(crate) network: Network,
     history: History,
     may_lose_majority: bool,
     /// The cluster version of an earlier release, if the logs begin with its entries.
@@ -101,6 +101,25 @@ impl Simulation {
         })
     }
 
+    /// Regions at the newest cluster version that know each other. None will lose its majority.
+    pub(crate) fn without_losses(seed: u64, output: Output) -> SimResult<Self> {
+        let mut simulation = Self {
+            may_lose_majority: false,
+            old_version: None,
+            ..Self::new(seed, output)?
+        };
+        simulation.network.may_need_repairs = false;
+        simulation.raise(0);
+
+        let ids = simulation.network.ids();
+        let all = Command::Incarnations(ids.iter().map(|id| (*id, 1)).collect());
+        for id in ids {
+            simulation.network.region(id)?.log.push_back(all.clone());
+            while simulation.network.commit(id)?.is_some() {}
+        }
+        Ok(simulation)
+    }
+
     /// Proposes the cluster version that each region should have by this step. A new leader, or a region with old disks, does it again.
     fn raise(&mut self, step: u64) {
         for region in &mut self.network.regions {
@@ -120,7 +139,7 @@ impl Simulation {
         }
     }
 
-    fn step(&mut self) -> SimResult {
+    pub(crate) fn step(&mut self) -> SimResult {
         let network = &mut self.network;
         let (id, other) = (network.any_region(), network.any_region());
         network.now += network.rng.u64(0..40_000);
@@ -386,7 +405,7 @@ impl Simulation {
 
     /// Ends all faults, lets values expire, and waits until all regions are equal. Then checks them against the
     /// history.
-    fn wait_until_equal(&mut self) -> SimResult {
+    pub(crate) fn wait_until_equal(&mut self) -> SimResult {
         self.network.trace(|| "calm".to_owned());
         self.network.is_lossy = false;
         for region in &mut self.network.regions {

@@ -11,6 +11,7 @@ mod nothing_lost;
 mod old_entries;
 mod readers;
 mod regions;
+mod renewals;
 #[cfg(test)]
 mod tests;
 mod updates;
@@ -70,6 +71,9 @@ pub(crate) fn run_seed(seed: u64, output: Output) -> SimResult {
     }
     if seed.is_multiple_of(4) {
         field_deadlines::run(seed, output)?;
+    }
+    if seed % 4 == 1 {
+        renewals::run(seed, output)?;
     }
     if seed.is_multiple_of(5) {
         nothing_lost::run(seed, output)?;
