@@ -1,4 +1,4 @@
-//! Types the example of the README and the recipes of `docs/guide.md`, and compares what they print with the pages.
+//! Types the example of the README and those of `docs/recipes.md`, and compares what they print with the pages.
 //! Also checks that the names in the examples of the manual do not collide.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use crate::harness::{MANY_NODES, ProcessCluster, free_port, lacks, local_topolog
 
 const PAGES: &str = concat!(
     include_str!("../../../README.md"),
-    include_str!("../../../docs/guide.md")
+    include_str!("../../../docs/recipes.md")
 );
 
 /// Errors count as output, and `redis-cli` prints as on a terminal.
@@ -46,7 +46,7 @@ fn with_free_ports(texts: [&str; 2]) -> [String; 2] {
 }
 
 #[tokio::test]
-async fn the_recipes_of_the_guide_print_what_it_shows() {
+async fn the_recipes_print_what_their_page_shows() {
     if lacks("redis-cli") || lacks("curl") {
         return;
     }
