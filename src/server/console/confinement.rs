@@ -34,6 +34,7 @@ impl Answer for Report {
             apart_from: _,
             contention: _,
             stalls: _,
+            revealing: _,
             slowdown: _,
             catching_up: _,
             large_partitions: _,

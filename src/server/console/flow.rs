@@ -39,6 +39,12 @@ pub struct Flow {
     /// The keyspace with the largest backlog, if the topology has it.
     #[serde(skip)]
     pub(super) largest: Option<String>,
+    /// A keyspace in which the sender merges a large backlog, and so sends nothing.
+    #[serde(skip)]
+    pub(super) revealed_by_sender: Option<String>,
+    /// A keyspace in which the receiver merges one.
+    #[serde(skip)]
+    pub(super) revealed_by_receiver: Option<String>,
 }
 
 /// The replication of one keyspace.
@@ -135,14 +141,22 @@ impl Flow {
             .flat_map(|report| &report.sent)
             .filter(|(region, _)| *region == to.id)
             .map(|(_, bytes)| *bytes);
+
+        let revealed_by = |region| {
+            let mut ids = survey.reports(region).flat_map(|it| &it.revealing);
+            ids.find_map(|id| Some(topology.keyspace(*id)?.name.clone()))
+        };
+        let revealed_by_sender = revealed_by(from);
         Self {
             total,
             bytes_per_second: sent.reduce(u64::saturating_add).map(per_second),
             cap_mbit: topology.cap(from.id, to.id).map(Cap::mbit),
             keyspaces,
             is_heard: receivers.iter().map(|it| it.is_heard).max(),
-            is_outrun: backlog.is_some_and(|it| it.outruns_link()),
+            is_outrun: backlog.is_some_and(|it| it.outruns_link()) && revealed_by_sender.is_none(),
             largest: largest.map(|it| it.name.clone()),
+            revealed_by_sender,
+            revealed_by_receiver: revealed_by(to),
         }
     }
 }

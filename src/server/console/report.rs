@@ -63,6 +63,9 @@ pub(super) struct Report {
     /// The partitions that the node leads, and in which the changes from a region make no progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) stalls: Vec<(RegionId, PartitionId, Stall)>,
+    /// See [`View::revealing`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) revealing: Vec<KeyspaceId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) slowdown: Option<Slowdown>,
     /// The node's replicas that are behind their leaders, or copying. The worst come first, and the rest may be left out.
@@ -250,6 +253,7 @@ impl Report {
             contention,
             short_streams: view.short_streams.clone().into_iter().collect(),
             stalls: stalls.collect(),
+            revealing: view.revealing.iter().copied().collect(),
             slowdown,
             catching_up,
             large_partitions,

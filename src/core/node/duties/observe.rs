@@ -130,6 +130,9 @@ impl Node {
             }
             let staging = &replica.applied().state.staging;
             view.staged_bytes += staging.bytes() + staging.incomplete_bytes();
+            if staging.is_revealing() {
+                view.revealing.insert(replica.partition().keyspace);
+            }
             view.moving += usize::from(replica.is_moving(layout));
             let Some(replicator) = replica.replicator() else {
                 continue;

@@ -97,6 +97,8 @@ pub struct View {
     pub evicted: BTreeMap<KeyspaceId, u64>,
     /// The size of the batches of other regions that the replicas here have staged.
     pub staged_bytes: u64,
+    /// The keyspaces in which a replica here merges a large backlog. It sends nothing to other regions meanwhile.
+    pub revealing: BTreeSet<KeyspaceId>,
     /// The replicas here that are behind their leaders, or copying.
     pub catching_up: BTreeMap<PartitionId, CatchUpView>,
     /// The size of the log entries that this node keeps on disk for other replicas.

@@ -27,7 +27,25 @@ pub(super) fn of_outrun_link(from: &str, to: &str, flow: &Flow) -> Finding {
 pub(super) fn of_late_region(from: &str, to: &str, flow: &Flow, lag_s: u64) -> Finding {
     let summary = format!("Region {to} is {lag_s} s behind {from}.");
 
-    let outlook = match flow.total.catch_up_ms {
+    let outlook = outlook(from, to, flow);
+    let advice = format!("Reads in {to} miss newer writes of {from}. {outlook}");
+    Finding::new(Warning, "region_behind", summary, advice)
+}
+
+/// When or why the lag will end.
+fn outlook(from: &str, to: &str, flow: &Flow) -> String {
+    if let Some(keyspace) = &flow.revealed_by_receiver {
+        return format!(
+            "{to} is merging a backlog of keyspace {keyspace}. Until that is done, scans of it wait there."
+        );
+    }
+    if let Some(keyspace) = &flow.revealed_by_sender {
+        return format!(
+            "{from} is merging a backlog of keyspace {keyspace}, and sends its own writes to it afterwards."
+        );
+    }
+
+    match flow.total.catch_up_ms {
         Some(ms @ 1..) => {
             let time = HumanDuration(Duration::from_millis(ms));
             format!("At its present pace, it catches up in {time}.")
@@ -35,7 +53,5 @@ pub(super) fn of_late_region(from: &str, to: &str, flow: &Flow, lag_s: u64) -> F
         Some(0) | None => format!(
             "After an outage it catches up by itself. If the lag keeps growing, the link or the disks in {to} are too slow for the writes."
         ),
-    };
-    let advice = format!("Reads in {to} miss newer writes of {from}. {outlook}");
-    Finding::new(Warning, "region_behind", summary, advice)
+    }
 }

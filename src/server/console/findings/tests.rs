@@ -164,6 +164,30 @@ fn writes_that_outrun_a_link_are_named() {
 }
 
 #[test]
+fn a_region_that_merges_a_backlog_is_named_instead_of_its_link() {
+    for (region, findings_count, words) in [
+        ("us-east", 1, "sends its own writes to it afterwards."),
+        ("eu-west", 2, "scans of it wait there."),
+    ] {
+        let change = |answers: &mut Answers| {
+            set_backlog(answers, [900, 800, 700, 600, 500, 400, 300]);
+            for report in reports(answers, region) {
+                report.revealing = vec![KeyspaceId::of("default")];
+            }
+        };
+
+        with_cluster(CLUSTER_VERSION, change, |cluster| {
+            let found = findings(cluster, &links(cluster.topology, cluster.survey));
+            assert_eq!(found.len(), findings_count, "{found:?}");
+            assert!(
+                found.iter().any(|it| it.advice.ends_with(words)),
+                "{found:?}"
+            );
+        });
+    }
+}
+
+#[test]
 fn a_region_that_catches_up_has_a_time_left_for_the_backlog_of_all_senders() {
     let change = |answers: &mut Answers| set_backlog(answers, [700, 800, 900, 0, 0, 0, 0]);
     with_cluster(CLUSTER_VERSION, change, |cluster| {
