@@ -194,20 +194,30 @@ fn bitpos(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     Ok(Reply::count((range.first / 8 + index) * 8 + bit))
 }
 
+/// Combines a string with the result so far.
+type Combine = fn(&mut [u8], &[u8]);
+
+/// Each operation gets a copy of this loop, which the compiler turns into vector instructions.
+fn combine(result: &mut [u8], text: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    for (byte, &other) in result.iter_mut().zip(text) {
+        *byte = operation(*byte, other);
+    }
+}
+
 fn bitop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
-    let (start, operation): (u8, fn(u8, u8) -> u8) =
-        match arguments.next()?.to_ascii_lowercase().as_slice() {
-            b"and" => (0xff, |a, b| a & b),
-            b"or" => (0, |a, b| a | b),
-            b"xor" => (0, |a, b| a ^ b),
-            b"not" if arguments.len() == 2 => (0, |_, b| !b),
-            b"not" => {
-                return Err(Error::new(
-                    "ERR BITOP NOT must be called with a single source key.",
-                ));
-            }
-            _ => return Err(Error::SYNTAX),
-        };
+    let (start, operation): (u8, Combine) = match arguments.next()?.to_ascii_lowercase().as_slice()
+    {
+        b"and" => (0xff, |result, text| combine(result, text, |a, b| a & b)),
+        b"or" => (0, |result, text| combine(result, text, |a, b| a | b)),
+        b"xor" => (0, |result, text| combine(result, text, |a, b| a ^ b)),
+        b"not" if arguments.len() == 2 => (0, |result, text| combine(result, text, |_, b| !b)),
+        b"not" => {
+            return Err(Error::new(
+                "ERR BITOP NOT must be called with a single source key.",
+            ));
+        }
+        _ => return Err(Error::SYNTAX),
+    };
     let target = arguments.next()?;
     let texts = arguments.rest().iter().map(|key| text(db, key));
     let texts: Vec<Bytes> = texts.collect::<Result<_>>()?;
@@ -221,9 +231,7 @@ fn bitop(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
     result.resize(length, 0);
     for text in texts {
         db.check_time()?;
-        for (byte, &other) in result.iter_mut().zip(&text) {
-            *byte = operation(*byte, other);
-        }
+        operation(&mut result, &text);
     }
     db.set_text(target, result.into(), false)?;
     db.emit(Class::String, "set", target);

@@ -7,6 +7,7 @@ use sterna_core::evaluation::Reply;
 
 use super::arguments::Arguments;
 use super::ranges::store;
+use super::sets::count_common;
 use super::sorted_sets::members;
 use super::{Command, Keys};
 use crate::db::Db;
@@ -108,6 +109,21 @@ impl<'a> Input<'a> {
             Self::Missing => None,
             Self::Set(set) => set.contains(member).then_some(1.0),
             Self::SortedSet(set) => set.score(member),
+        }
+    }
+
+    /// Some members from a cursor on, and the next cursor.
+    fn scan(&self, cursor: u64, count: usize) -> (Vec<Bytes>, u64) {
+        match self {
+            Self::Missing => (Vec::new(), 0),
+            Self::Set(set) => {
+                let (page, next) = set.scan(cursor, count);
+                (page.into_iter().cloned().collect(), next)
+            }
+            Self::SortedSet(set) => {
+                let (page, next) = set.scan(cursor, count);
+                (page.into_iter().map(|it| it.1).collect(), next)
+            }
         }
     }
 
@@ -266,11 +282,23 @@ fn write(
 fn zintercard(db: &mut Db<'_>, arguments: Arguments<'_>) -> Result<Reply> {
     let operation = Operation::Intersection;
     let query = Query::parse(db, arguments, operation, Form::Counts, "zintercard")?;
-    let limit = if query.limit == 0 {
-        usize::MAX
-    } else {
-        query.limit
+
+    let mut keys = Vec::with_capacity(query.keys.len());
+    for (key, _) in query.keys {
+        keys.push((Input::read(db, key)?.len(), key));
+    }
+    keys.sort_by_key(|(len, _)| *len);
+    let Some(((_, smallest), others)) = keys.split_first() else {
+        return Ok(Reply::ZERO);
     };
-    let count = query.combine(db, operation)?.len();
-    Ok(Reply::count(count.min(limit)))
+
+    count_common(query.limit, |cursor, count| {
+        let (mut common, next) = Input::read(db, smallest)?.scan(cursor, count);
+        for (_, key) in others {
+            db.check_time()?;
+            let input = Input::read(db, key)?;
+            common.retain(|member| input.score(member).is_some());
+        }
+        Ok((common.len(), next))
+    })
 }

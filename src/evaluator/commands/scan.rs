@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
+use sterna_core::state::KeyName;
 use sterna_core::{Token, glob};
 
 use super::arguments::Arguments;
@@ -14,7 +15,7 @@ use crate::types::hash_ordered::{CURSOR_SHIFT, cursor_of};
 /// The number of keys that are listed at a time.
 const PAGE: usize = 10_000;
 /// `RANDOMKEY` chooses one of this many neighbours.
-const NEIGHBOURS: usize = 64;
+const NEIGHBOURS: usize = 16;
 /// Without a census, `DBSIZE` counts this many keys. If there are more, it estimates how many.
 const COUNTED_MAX: usize = 100_000;
 /// A smaller hash or set is returned as a whole.
@@ -161,14 +162,17 @@ fn keys(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
 }
 
 fn randomkey(db: &mut Db<'_>, _: Arguments<'_>) -> Result<Reply> {
-    let (mut names, mut next) = db.names(Token(0), NEIGHBOURS)?;
-    if next.is_some() {
-        let token = Token(db.rng.u64(..));
-        let (others, _) = db.names(token, NEIGHBOURS)?;
-        if !others.is_empty() {
-            names = others;
-        }
+    let token = Token(db.rng.u64(..));
+    let (mut names, mut next) = db.names(token, NEIGHBOURS)?;
+
+    // Near the end, the first keys count as neighbours. In a small database, each key then has the same chance.
+    if next.is_none() || names.is_empty() {
+        let first;
+        (first, next) = db.names(Token(0), NEIGHBOURS)?;
+        let is_new = |it: &KeyName| names.iter().all(|known| known.key != it.key);
+        names.extend(Vec::from_iter(first.into_iter().filter(is_new)));
     }
+
     // There may be only keys of other databases.
     while names.is_empty()
         && let Some(from) = next

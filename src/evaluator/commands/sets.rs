@@ -189,12 +189,7 @@ fn combine(db: &mut Db<'_>, operation: Operation, keys: &[Bytes]) -> Result<Vec<
         let set = db.read::<Set>(key)?;
         Ok(set.into_iter().flat_map(Set::iter).cloned().collect())
     };
-    let mut others: Vec<(usize, &Bytes)> = Vec::with_capacity(keys.len());
-    // A repeated key changes nothing, unless it is the first one of a difference.
-    let distinct: BTreeSet<&Bytes> = keys.iter().skip(1).collect();
-    for key in keys.first().into_iter().chain(distinct) {
-        others.push((db.len_if_known::<Set>(key)?.unwrap_or(usize::MAX), key));
-    }
+    let mut others = with_lengths(db, keys)?;
     if operation == Operation::Intersection {
         others.sort_by_key(|(len, _)| *len);
     }
@@ -218,6 +213,39 @@ fn combine(db: &mut Db<'_>, operation: Operation, keys: &[Bytes]) -> Result<Vec<
     result.sort_unstable();
     result.dedup();
     Ok(result)
+}
+
+/// The keys with the lengths of their sets, as far as these are known.
+fn with_lengths<'k>(db: &mut Db<'_>, keys: &'k [Bytes]) -> Result<Vec<(usize, &'k Bytes)>> {
+    // A repeated key changes nothing, unless it is the first one of a difference.
+    let distinct: BTreeSet<&Bytes> = keys.iter().skip(1).collect();
+
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys.first().into_iter().chain(distinct) {
+        found.push((db.len_if_known::<Set>(key)?.unwrap_or(usize::MAX), key));
+    }
+    Ok(found)
+}
+
+/// Counts the members of an intersection up to a limit, or all if that is 0.
+///
+/// `count_page` takes a cursor in the smallest set and a number of its members. It returns how many of these the other sets have, and the
+/// next cursor.
+pub(super) fn count_common(
+    limit: usize,
+    mut count_page: impl FnMut(u64, usize) -> Result<(usize, u64)>,
+) -> Result<Reply> {
+    let limit = if limit == 0 { usize::MAX } else { limit };
+    let (mut count, mut cursor, mut page_size) = (0, 0, limit);
+
+    loop {
+        let (common, next) = count_page(cursor, page_size)?;
+        count += common;
+        if count >= limit || next == 0 {
+            return Ok(Reply::count(count.min(limit)));
+        }
+        (cursor, page_size) = (next, page_size.saturating_mul(2));
+    }
 }
 
 fn store(db: &mut Db<'_>, operation: Operation, mut arguments: Arguments<'_>) -> Result<Reply> {
@@ -250,9 +278,24 @@ fn sintercard(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {
         }
         limit = arguments.at_least(0, "ERR LIMIT can't be negative")?;
     }
-    let count = combine(db, Operation::Intersection, keys)?.len();
-    let limit = if limit == 0 { count } else { limit };
-    Ok(Reply::count(count.min(limit)))
+
+    let mut sets = with_lengths(db, keys)?;
+    sets.sort_by_key(|(len, _)| *len);
+    let Some(((_, smallest), others)) = sets.split_first() else {
+        return Ok(Reply::ZERO);
+    };
+
+    count_common(limit, |cursor, count| {
+        let set = db.read::<Set>(smallest)?;
+        let (page, next) = set.map(|it| it.scan(cursor, count)).unwrap_or_default();
+
+        let mut common = Vec::from_iter(page.into_iter().cloned());
+        for (_, key) in others {
+            let set = db.read_named::<Set>(key, &common)?;
+            common.retain(|member| set.is_some_and(|set| set.contains(member)));
+        }
+        Ok((common.len(), next))
+    })
 }
 
 fn sscan(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Reply> {

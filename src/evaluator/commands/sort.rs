@@ -1,6 +1,7 @@
 //! `SORT`: the elements of a list, set or sorted set in order.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 use sterna_core::evaluation::Reply;
@@ -146,50 +147,70 @@ fn compare(a: &(Weight, Bytes), b: &(Weight, Bytes)) -> Ordering {
 
 /// The elements of a key that the options choose, in order.
 fn sorted(db: &mut Db<'_>, key: &Bytes, options: &Options<'_>) -> Result<Vec<Bytes>> {
+    let (skipped, count) = options.limit.unwrap_or((0, -1));
+    let skipped = usize::try_from(skipped).unwrap_or(0);
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let chosen = skipped..skipped.saturating_add(count);
+
     let keeps_order = options.by.is_some_and(|by| !by.contains(&b'*'));
-    let mut elements: Vec<Bytes> = match db.value(key)? {
-        None => Vec::new(),
-        Some(Value::List(list)) => list.iter().cloned().collect(),
-        Some(Value::Set(set)) => {
-            let mut members: Vec<Bytes> = set.iter().cloned().collect();
-            members.sort();
-            members
+    if keeps_order {
+        return in_own_order(db.value(key)?, chosen, options.is_descending);
+    }
+
+    let elements = in_own_order(db.value(key)?, 0..usize::MAX, false)?;
+    let mut weighted = Vec::with_capacity(elements.len());
+    for element in elements {
+        let weight = match options.by {
+            Some(pattern) => look_up(db, pattern, &element)?,
+            None => Some(element.clone()),
+        };
+        weighted.push((Weight::of(weight, options)?, element));
+    }
+
+    weighted.sort_by(|a, b| {
+        let order = compare(a, b);
+        if options.is_descending {
+            order.reverse()
+        } else {
+            order
         }
-        Some(Value::SortedSet(set)) => {
-            let order = set.order().iter().map(|place| place.1.clone());
-            order.collect()
+    });
+    let elements = weighted.into_iter().map(|(_, element)| element);
+    Ok(elements.skip(skipped).take(count).collect())
+}
+
+/// Some elements in the order of their key, or in the reverse one. That of a set is by name.
+fn in_own_order(
+    value: Option<&Value>,
+    chosen: Range<usize>,
+    is_descending: bool,
+) -> Result<Vec<Bytes>> {
+    let len = value.map_or(0, Value::len);
+    let (start, end) = (chosen.start.min(len), chosen.end.min(len));
+    let indexes = if is_descending {
+        len - end..len - start
+    } else {
+        start..end
+    };
+
+    let mut elements: Vec<Bytes> = match value {
+        None => Vec::new(),
+        Some(Value::List(list)) => list.range(indexes).cloned().collect(),
+        Some(Value::SortedSet(set)) => set.order().range(indexes).map(|it| it.1.clone()).collect(),
+        Some(Value::Set(set)) => {
+            let mut members = Vec::from_iter(set.iter());
+            members.sort_unstable();
+            members.drain(indexes).cloned().collect()
         }
         Some(Value::String(_) | Value::Hash(_) | Value::Stream(_)) => {
             return Err(Error::WRONG_TYPE);
         }
     };
-    if keeps_order {
-        if options.is_descending {
-            elements.reverse();
-        }
-    } else {
-        let mut weighted = Vec::with_capacity(elements.len());
-        for element in elements {
-            let weight = match options.by {
-                Some(pattern) => look_up(db, pattern, &element)?,
-                None => Some(element.clone()),
-            };
-            weighted.push((Weight::of(weight, options)?, element));
-        }
-        weighted.sort_by(|a, b| {
-            let order = compare(a, b);
-            if options.is_descending {
-                order.reverse()
-            } else {
-                order
-            }
-        });
-        elements = weighted.into_iter().map(|(_, element)| element).collect();
+
+    if is_descending {
+        elements.reverse();
     }
-    let (skipped, count) = options.limit.unwrap_or((0, -1));
-    let skipped = usize::try_from(skipped).unwrap_or(0);
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    Ok(elements.into_iter().skip(skipped).take(count).collect())
+    Ok(elements)
 }
 
 /// What to return for the elements.

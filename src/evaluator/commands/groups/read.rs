@@ -18,6 +18,9 @@ use crate::types::entry_id::EntryId;
 use crate::types::groups::{Pending, Progress, Record};
 use crate::types::stream::Stream;
 
+/// A consumer that gets no entry counts as seen at most once in this time.
+const SEEN_EVERY_MS: u64 = 1_000;
+
 /// The options and progress of one `XREADGROUP`.
 struct Reader<'a> {
     group: &'a Bytes,
@@ -169,6 +172,13 @@ impl Reader<'_> {
                 replies.push(Reply::Array(vec![id, Reply::NullArray]));
             }
         }
+
+        // Workers ask this in a loop, and each note of their time would be a replicated write.
+        let seen_at = group.seen_at(&self.consumer);
+        if records.len() == 1 && seen_at.is_some_and(|at| now.abs_diff(at) < SEEN_EVERY_MS) {
+            return Ok(replies);
+        }
+
         db.needs_space = !group.has_consumer(&self.consumer);
         let groups = &mut db.write::<Stream>(key)?.groups;
         for record in records {

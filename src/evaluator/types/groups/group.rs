@@ -69,6 +69,11 @@ impl Group {
         all
     }
 
+    /// When a consumer was last seen, unless it is deleted.
+    pub(crate) fn seen_at(&self, consumer: &Bytes) -> Option<u64> {
+        self.seen.get(consumer).copied()
+    }
+
     pub(crate) fn consumer_count(&self) -> usize {
         self.consumer_count
     }
