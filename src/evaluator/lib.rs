@@ -144,7 +144,7 @@ impl Evaluator {
             caches.sort_by_key(|cache| cache.oldest());
             for cache in caches {
                 if excess > 0 {
-                    excess = cache.evict(excess);
+                    excess = cache.evict(excess, self.sizes.ends());
                 }
             }
         }

@@ -64,6 +64,11 @@ impl Sizes {
         self.cache_bytes
     }
 
+    /// How many elements count as one end of a large key.
+    pub(crate) fn ends(self) -> usize {
+        self.large.div_ceil(4)
+    }
+
     /// Replaces the memory limit for keys.
     #[must_use]
     pub fn with_cache(self, cache_bytes: usize) -> Self {

@@ -38,6 +38,8 @@ struct Entry {
     /// The last round that used the object, and the last that wrote it.
     used: u64,
     written: u64,
+    /// How often an eviction has passed over the object since it was last used.
+    spared: usize,
     /// The last statement that used the object, and the last that may have changed it.
     statement: u64,
     changed_statement: u64,
@@ -314,6 +316,7 @@ impl ObjectCache {
 
         let entry = self.entries.newest_mut().ok_or(NOT_IN_MEMORY)?;
         (entry.used, entry.statement) = (self.number, self.statement);
+        entry.spared = 0;
         let is_stored = entry.written <= self.applied && !entry.is_in_round;
         if is_stored {
             entry
@@ -479,7 +482,9 @@ impl ObjectCache {
     }
 
     /// Drops the least recently used objects to free `bytes`. Returns how many bytes it could not free.
-    pub(crate) fn evict(&mut self, mut bytes: usize) -> usize {
+    ///
+    /// A large sorted set first keeps `ends` members at each end, and these stay for longer than other objects.
+    pub(crate) fn evict(&mut self, mut bytes: usize, ends: usize) -> usize {
         let pinned = self.jobs.pinned();
         for _ in 0..self.entries.len() {
             let Some((key, entry)) = self.entries.oldest() else {
@@ -491,10 +496,18 @@ impl ObjectCache {
                 continue;
             }
 
-            if let Some(entry) = self.entries.remove(&key) {
-                bytes = bytes.saturating_sub(entry.bytes);
+            let before = self.memory.bytes;
+            if let Some(entry) = self.entries.get_mut(&key)
+                && (entry.object.shrink_to_ends(ends) || entry.spared < entry.object.chances())
+            {
+                entry.spared += 1;
+                self.memory.count(&key, entry);
+                self.entries.touch(&key);
+            } else if let Some(entry) = self.entries.remove(&key) {
                 self.memory.remove(entry);
             }
+
+            bytes = bytes.saturating_sub(before.saturating_sub(self.memory.bytes));
             if bytes == 0 {
                 break;
             }

@@ -12,6 +12,7 @@ use super::{Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
 use crate::number::parse_bound;
+use crate::object::Middle;
 use crate::types::sorted_set::{ScoreEntry, SortedSet};
 use crate::types::value::Kind as _;
 
@@ -117,6 +118,21 @@ impl Span {
             By::Score => Self::Scores(score_from(min, b'(')?, score_from(max, b'[')?),
             By::Name => Self::Names(name_from(min, b'(')?, name_from(max, b'[')?),
         })
+    }
+
+    /// Whether all its members are at one end of a set.
+    fn avoids(&self, middle: &Middle, set: &SortedSet) -> bool {
+        let is_below =
+            |number: i64, count: usize| usize::try_from(number).is_ok_and(|it| it < count);
+        let place = |score: f64| ScoreEntry(score, Bytes::new());
+
+        match *self {
+            Self::Ranks(start, end) if start >= 0 => is_below(end, middle.lowest(set)),
+            // The index -1 is the first from the top.
+            Self::Ranks(start, end) => end < 0 && is_below(-1 - start, middle.highest(set)),
+            Self::Scores(min, max) => middle.is_above(&place(max)) || middle.is_below(&place(min)),
+            Self::Names(..) => false,
+        }
     }
 
     /// The ranks of its members.
@@ -235,8 +251,30 @@ impl<'a> Query<'a> {
         })
     }
 
+    /// Whether the result is at one end of a set: the whole span is, or the limit is reached there.
+    fn avoids(&self, middle: &Middle, set: &SortedSet) -> bool {
+        if self.span.avoids(middle, set) {
+            return true;
+        }
+        let (Span::Scores(..), Ok(offset), Ok(limit)) = (
+            &self.span,
+            usize::try_from(self.offset),
+            usize::try_from(self.limit),
+        ) else {
+            return false;
+        };
+
+        let ranks = self.span.ranks(set);
+        let (skipped, known) = match self.direction {
+            Direction::Up => (ranks.start, middle.lowest(set)),
+            Direction::Down => (set.len() - ranks.end, middle.highest(set)),
+        };
+        skipped.saturating_add(offset).saturating_add(limit) <= known
+    }
+
     fn select(&self, db: &mut Db<'_>) -> Result<Vec<ScoreEntry>> {
-        let Some(set) = db.read::<SortedSet>(self.key)? else {
+        let Some(set) = db.read_score_ends(self.key, |set, middle| self.avoids(middle, set))?
+        else {
             return Ok(Vec::new());
         };
         // A negative offset selects nothing, and a negative limit means no limit.
@@ -289,7 +327,7 @@ pub(super) fn store(
 fn count(db: &mut Db<'_>, mut arguments: Arguments<'_>, by: By) -> Result<Reply> {
     let key = arguments.next()?;
     let span = Span::parse(by, arguments.next()?, arguments.next()?)?;
-    let set = db.read::<SortedSet>(key)?;
+    let set = db.read_score_ends(key, |set, middle| span.avoids(middle, set))?;
     let count = set.map_or(0, |set| span.ranks(set).len());
     Ok(Reply::count(count))
 }

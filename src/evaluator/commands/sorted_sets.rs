@@ -262,7 +262,17 @@ fn rank(db: &mut Db<'_>, mut arguments: Arguments<'_>, from: End) -> Result<Repl
     let has_score = arguments.accept("withscore");
     arguments.end()?;
 
-    let found = db.read::<SortedSet>(key)?.and_then(|set| {
+    // A member that the ends of a set lack may still exist.
+    db.read_named::<SortedSet>(key, [member])?;
+    let set = db.read_score_ends(key, |set, middle| {
+        let place = set.score(member).map(|it| ScoreEntry(it, member.clone()));
+        place.is_none_or(|place| match from {
+            End::Left => middle.is_above(&place),
+            End::Right => middle.is_below(&place),
+        })
+    })?;
+
+    let found = set.and_then(|set| {
         let rank = match from {
             End::Left => set.rank(member)?,
             End::Right => set.len() - 1 - set.rank(member)?,

@@ -33,10 +33,11 @@ use sterna_core::{
 use crate::cache::ObjectCache;
 use crate::databases::stored_key;
 use crate::error::{Error, Result};
-use crate::object::{LoadScope, Object, Source};
+use crate::object::{LoadScope, Middle, Object, Source};
 use crate::scripts::Scripts;
 use crate::tasks::TaskResults;
 use crate::types::list::InsertId;
+use crate::types::sorted_set::SortedSet;
 use crate::types::text::Text;
 use crate::types::value::{Kind, Value};
 
@@ -320,7 +321,7 @@ impl<'a> Db<'a> {
         key: &Bytes,
         suffice: impl Fn(&K, usize) -> bool,
     ) -> Result<usize> {
-        let few = self.source.sizes.large.div_ceil(4);
+        let few = self.source.sizes.ends();
         let object = self.object(key, self.need_at_ends::<K>(few))?;
         let is_shallow =
             object.is_partial() && of_type(object)?.is_some_and(|ends| suffice(ends, few));
@@ -368,6 +369,19 @@ impl<'a> Db<'a> {
     /// The whole value of a key, if it exists. Fails if it has another type.
     pub(crate) fn read<K: Kind>(&mut self, key: &Bytes) -> Result<Option<&K>> {
         of_type(self.object(key, self.need_for::<K>(usize::MAX))?)
+    }
+
+    /// Like [`Db::read`], but a sorted set may lack its middle if `suffice` accepts that.
+    pub(crate) fn read_score_ends(
+        &mut self,
+        key: &Bytes,
+        suffice: impl FnOnce(&SortedSet, &Middle) -> bool,
+    ) -> Result<Option<&SortedSet>> {
+        let ends = self.object(key, self.need_for::<SortedSet>(0))?.ends();
+        let are_enough = ends.is_some_and(|(set, middle)| suffice(set, middle));
+
+        let elements = if are_enough { 0 } else { usize::MAX };
+        of_type(self.object(key, self.need_for::<SortedSet>(elements))?)
     }
 
     /// Like [`Db::read`], but only these members or fields are sure to be loaded.

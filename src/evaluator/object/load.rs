@@ -13,7 +13,7 @@ use sterna_core::state::{
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
-use super::{EarlyElements, GROWS_BYTES_MAX, Object};
+use super::{EarlyElements, GROWS_BYTES_MAX, Middle, Object};
 use crate::error::{Error, Result};
 use crate::sizes::Sizes;
 use crate::types::long_names;
@@ -97,6 +97,17 @@ pub(super) struct UnreadRange {
     elements: Option<usize>,
     /// The stored names of the members or fields that were read individually. The store may not have their changes yet.
     known: BTreeSet<Bytes>,
+    /// For a sorted set that has kept its [ends](super::ends).
+    pub(super) middle: Option<Middle>,
+}
+
+impl UnreadRange {
+    pub(super) fn within(middle: Middle) -> Self {
+        Self {
+            middle: Some(middle),
+            ..Self::default()
+        }
+    }
 }
 
 impl Object {
@@ -230,6 +241,9 @@ impl Object {
         let Some(mut unread) = self.unread.take() else {
             return Ok(());
         };
+        // A page may end between the score of a member and its increments, and so put the member in a wrong place.
+        unread.middle = None;
+
         let view = if let Some(view) = unread.view.take() {
             view
         } else if let Some(string) =
@@ -441,6 +455,7 @@ impl Object {
             {
                 self.reload_field(name, &view, source.store)?;
             } else {
+                self.load_other_half(&element, &view, source.store)?;
                 self.load(element, current);
             }
         }
@@ -449,6 +464,30 @@ impl Object {
         } else if let Some(unread) = &mut self.unread {
             unread.view = Some(view);
             self.count_unread(source)?;
+        }
+        Ok(())
+    }
+
+    /// A score and its increments are two elements. If a sorted set has only its ends, both decide whether a member belongs to them.
+    fn load_other_half(
+        &mut self,
+        element: &Element,
+        view: &KeyView,
+        store: &dyn Read,
+    ) -> Result<()> {
+        if self.unread.as_ref().is_none_or(|it| it.middle.is_none()) {
+            return Ok(());
+        }
+
+        let other = if let Element::Score(name) = element {
+            Element::AddedScore(name.clone())
+        } else {
+            Element::Score(Bytes::copy_from_slice(element.name()))
+        };
+
+        let current = view.element(other.clone(), store)?;
+        if current.value.is_some() {
+            self.load(other, current);
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! A key in memory: its value, its expiry, and what has changed since the last round.
 
+mod ends;
 mod entries;
 mod fields;
 mod load;
@@ -16,6 +17,7 @@ use sterna_core::{Element, KeyChange, Timestamp, TrimRange};
 use crate::types::long_names;
 use crate::types::value::{Value, removal_bytes};
 
+pub(crate) use ends::Middle;
 use load::UnreadRange;
 pub(crate) use load::{LoadScope, Source};
 

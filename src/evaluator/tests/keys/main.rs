@@ -30,5 +30,6 @@ mod reveals;
 mod rewinds;
 mod score_conditions;
 mod selections;
+mod small_answers;
 mod updates;
 mod watches;

@@ -68,6 +68,13 @@ const COMMANDS: [(&str, &[&str]); 6] = [
             "ZADD K XX N M",
             "ZREMRANGEBYSCORE K 0 N",
             "ZREVRANK K M",
+            "ZRANK K M",
+            "ZRANGE K 0 0",
+            "ZREVRANGE K 0 N WITHSCORES",
+            "ZRANGEBYSCORE K N +inf LIMIT 0 1",
+            "ZREVRANGEBYSCORE K N -inf LIMIT 0 1",
+            "ZCOUNT K N N",
+            "ZADD K N m0 N m1 N m2 N m3 N m4 N m5",
             "ZCARD K",
         ],
     ),
@@ -217,6 +224,20 @@ fn run(seed: u64) {
     } else {
         Sizes::TINY.with_cache(1 << 20)
     };
+    let kinds = [rng.usize(..COMMANDS.len()), rng.usize(..COMMANDS.len())];
+    compare_with_whole_keys(rng, sizes, &kinds);
+}
+
+/// Only sorted sets, which evictions often shrink to their ends.
+fn run_with_ends(seed: u64) {
+    println!("seed {seed}");
+    let sorted_sets = COMMANDS.iter().position(|(prefix, _)| *prefix == "z");
+
+    compare_with_whole_keys(Rng::with_seed(seed), Sizes::TINY, &[sorted_sets.unwrap()]);
+}
+
+/// Compares the replies and effects of random commands with those of a region that loads each key at once.
+fn compare_with_whole_keys(mut rng: Rng, sizes: Sizes, kinds: &[usize]) {
     let Regions {
         mut a,
         mut b,
@@ -228,14 +249,18 @@ fn run(seed: u64) {
             REGIONS.map(|name| Region::with_version(PARTITION, name, sizes, CLUSTER_VERSION_MIN));
         (a.has_ordered_lists, b.has_ordered_lists) = (rng.bool(), rng.bool());
     }
-    let kinds = [rng.usize(..COMMANDS.len()), rng.usize(..COMMANDS.len())];
     for _ in 0..150 {
         let (region, other) = if rng.u8(..3) > 0 {
             (&mut a, &b)
         } else {
             (&mut b, &a)
         };
-        let batch = draw(&mut rng, &kinds);
+        if rng.bool() {
+            // These keys fill a tiny cache.
+            region.run(now, "MGET other1 other2 other3 other4");
+        }
+
+        let batch = draw(&mut rng, kinds);
         for attempt in 0.. {
             assert!(attempt < 1_000, "{batch:?} is deferred again and again");
             now += 1_000;
@@ -312,6 +337,11 @@ fn run_with_size(seed: u64) {
 #[test]
 fn large_keys_behave_like_small_ones() {
     with_seeds(run);
+}
+
+#[test]
+fn sorted_sets_with_only_their_ends_behave_like_whole_ones() {
+    with_seeds(run_with_ends);
 }
 
 #[test]
