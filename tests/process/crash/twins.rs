@@ -6,7 +6,9 @@ use std::process::Command;
 use bytes::Bytes;
 use sterna_placement::Topology;
 
-use crate::harness::{KEYSPACE, ProcessCluster, assert_has, expect_exit, topology, until, without};
+use crate::harness::{
+    KEYSPACE, ProcessCluster, assert_has, expect_exit, printed_by, topology, until, without,
+};
 
 /// A cluster with data, and the text of its file with other addresses for `us-2`.
 async fn launch() -> (ProcessCluster, String) {
@@ -68,7 +70,12 @@ async fn the_old_machine_exits_and_status_names_it() {
     expect_only_the_new_machine(&mut cluster).await;
     let named = format!("old machine of node us-2 at {old_address}");
     for node in cluster.nodes() {
-        assert_has(&cluster.succeed(&node, "status"), &[&named]);
+        // A node is not ready while a leadership moves to the new machine, and `status` then exits with 1.
+        until("a ready node names the old machine", async || {
+            let output = cluster.run(&node, "status");
+            output.status.success() && printed_by(&output).contains(&named)
+        })
+        .await;
     }
 }
 
