@@ -18,7 +18,7 @@ use super::response::{Builder, EncodedItem, Response, decode};
 use super::write::{NO_REASON, cancellation};
 
 /// The most keys in a batch.
-const BATCH_KEYS_MAX: usize = 100;
+pub(super) const BATCH_KEYS_MAX: usize = 100;
 
 pub(super) async fn item(context: &mut Context<'_>) -> Result<Response, Error> {
     let request = parse(context.call.body)?;

@@ -12,6 +12,7 @@ mod select;
 #[cfg(test)]
 mod tests;
 mod where_clause;
+mod whole_keys;
 mod write;
 
 pub(crate) use parser::{Keyword, parse};

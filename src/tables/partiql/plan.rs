@@ -8,10 +8,11 @@ use sterna_core::tables::{query_span, segment_span};
 use sterna_core::{Order, Span};
 
 use crate::expression::{Node, Operand, Operator};
-use crate::{Attribute, Error, IndexKeySchema, KeyCondition, KeySchema, Value};
+use crate::{Attribute, Error, IndexKeySchema, Item, KeyCondition, KeySchema, Value};
 
 use super::select::Select;
 use super::where_clause::{conjuncts, whole_attribute};
+use super::whole_keys::whole_keys;
 
 /// The most ranges of a statement. They are read one after the other, so this limits the time for a page.
 pub(super) const RANGES_MAX: usize = 100;
@@ -27,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) order: Order,
     /// Whether the only range is the whole table or index.
     pub(crate) is_scan: bool,
+    /// If the statement names whole primary keys: these, in any order. No other item in the ranges can match.
+    pub(crate) keys: Option<Vec<Item>>,
 }
 
 /// What one `Query` or `Scan` would read.
@@ -65,7 +68,7 @@ impl Plan {
         let has_partition_key =
             |it: &Conjunction<'_>| key.partition.iter().all(|key| equality(it, key).is_some());
         if !alternatives.iter().all(has_partition_key) {
-            return Self::scan(select);
+            return Self::scan(select, primary);
         }
 
         let mut ranges = Vec::new();
@@ -88,10 +91,11 @@ impl Plan {
             ranges,
             order,
             is_scan: false,
+            keys: whole_keys(select, primary),
         })
     }
 
-    fn scan(select: &Select) -> Result<Self, Error> {
+    fn scan(select: &Select, primary: &KeySchema) -> Result<Self, Error> {
         if !select.order.is_empty() {
             return Err(Error::validation(
                 "ORDER BY needs a WHERE clause that gives the partition key with = or IN",
@@ -107,6 +111,7 @@ impl Plan {
             ranges: vec![everything],
             order: Order::Ascending,
             is_scan: true,
+            keys: whole_keys(select, primary),
         })
     }
 }

@@ -1,13 +1,17 @@
 //! Reads one page of a `SELECT`. As in `Query` and `Scan`, `Limit` and the size of a page count before the filter.
 
+use std::cmp::Ordering;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use sterna_core::Order;
-use sterna_core::tables::{RangeQuery, item_size};
+use sterna_core::tables::{ItemKey, RangeQuery, item_size};
 
 use crate::operations::capacity::{Capacity, read_units};
 use crate::operations::context::Context;
+use crate::operations::get::BATCH_KEYS_MAX;
+use crate::operations::input::primary_key;
 use crate::operations::range::{PAGE_BYTES, View};
 use crate::operations::response::{Builder, Response, decode};
 use crate::partiql::{Plan, Range, Select};
@@ -31,6 +35,9 @@ struct NextToken {
     /// The position of the last item that was read.
     position: Vec<u8>,
 }
+
+/// A primary key, with its place in the result.
+type NamedKey = (NextToken, ItemKey);
 
 /// A `SELECT` on the table or index that it reads.
 struct Reader<'a> {
@@ -104,6 +111,10 @@ impl<'a> Reader<'a> {
         start: Option<NextToken>,
         limit: usize,
     ) -> Result<Page, Error> {
+        if let Some(keys) = self.named_keys() {
+            return self.read_items(context, keys, start, limit).await;
+        }
+
         let first = start.as_ref().map_or(0, |it| it.range);
         let mut after = start.map(|it| it.position);
 
@@ -136,6 +147,64 @@ impl<'a> Reader<'a> {
             if part.is_full {
                 page.last_range = Some(index);
                 break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// The keys that the plan names, in the order of the result. `None` if it names none, or one that no item can have.
+    fn named_keys(&self) -> Option<Vec<NamedKey>> {
+        let mut named = Vec::new();
+        for key in self.plan.keys.as_ref()? {
+            let encoded = primary_key(self.table, key).ok()?;
+            let position = self.view.position(key)?;
+
+            let mut ranges = self.plan.ranges.iter();
+            if let Some(range) = ranges.position(|it| it.span.contains(&position)) {
+                named.push((NextToken { range, position }, encoded));
+            }
+        }
+
+        named.sort_by(|(one, _), (other, _)| one.compare(other, self.plan.order));
+        named.dedup_by(|(one, _), (other, _)| one.position == other.position);
+        Some(named)
+    }
+
+    /// Reads the items with these keys in batches. That gives the same order and the same tokens as reading their ranges.
+    async fn read_items(
+        &self,
+        context: &Context<'_>,
+        mut keys: Vec<NamedKey>,
+        start: Option<NextToken>,
+        limit: usize,
+    ) -> Result<Page, Error> {
+        if let Some(start) = start {
+            keys.retain(|(place, _)| place.compare(&start, self.plan.order).is_gt());
+        }
+
+        let (coordinator, freshness) = (&context.coordinator, self.entry.freshness);
+        let with_table = |key: &ItemKey| (self.table.reference().clone(), key.clone());
+        let mut page = Page::default();
+        let mut bytes = 0;
+
+        for batch in keys.chunks(BATCH_KEYS_MAX) {
+            let wanted = batch.iter().map(|(_, key)| with_table(key)).collect();
+            let mut found = coordinator.get_batch(wanted, freshness).await?;
+
+            for (index, (place, key)) in batch.iter().enumerate() {
+                // A batch leaves out what is too large for it, or what a partition has refused. A single read brings either to light.
+                let item = match found.remove(&index) {
+                    Some(item) => item,
+                    None => coordinator.get(with_table(key), freshness).await?,
+                };
+                let Some(item) = item else { continue };
+
+                bytes += item_size(&item);
+                page.items.push(item);
+                if page.items.len() >= limit || bytes >= PAGE_BYTES {
+                    page.last_range = Some(place.range);
+                    return Ok(page);
+                }
             }
         }
         Ok(page)
@@ -225,6 +294,15 @@ impl<'a> Reader<'a> {
 }
 
 impl NextToken {
+    /// Which of two places comes first in a result whose ranges are read in this order.
+    fn compare(&self, other: &Self, order: Order) -> Ordering {
+        let within_range = match order {
+            Order::Ascending => self.position.cmp(&other.position),
+            Order::Descending => other.position.cmp(&self.position),
+        };
+        self.range.cmp(&other.range).then(within_range)
+    }
+
     fn encode(&self, statement_hash: u64) -> String {
         let mut bytes = vec![TOKEN_VERSION];
         bytes.extend(statement_hash.to_be_bytes());

@@ -1,5 +1,7 @@
 //! Statements of PartiQL, alone, in batches and in transactions.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use serde_json::json;
 use sterna_core::evaluation::{Access, WriteAccess};
 
@@ -608,4 +610,44 @@ fn a_call_counts_as_the_operation_of_its_statements() {
             assert_eq!(name.contains("Write"), is_write, "{statement}: {name}");
         }
     }
+}
+
+#[test]
+fn whole_keys_are_read_as_items_however_many_they_are() {
+    let mut keyspace = Keyspace::filled(4);
+    for s in 100..400 {
+        let item = format!("{{'p': 'a', 's': {s}, 'v': '{}'}}", "x".repeat(500));
+        keyspace.execute(&format!("INSERT INTO tab VALUE {item}"), "{'Items':[]}");
+    }
+
+    // These are more pairs than a statement has ranges.
+    let sort_keys = Vec::from_iter((3..63).map(|it| it.to_string())).join(", ");
+    let statement = format!("SELECT * FROM tab WHERE p IN ['c', 'a'] AND s IN [{sort_keys}, 3]");
+    let descending = format!("{statement} ORDER BY p DESC, s DESC");
+
+    for limit in [1, 3, 100] {
+        keyspace.answered_bytes.store(0, Relaxed);
+        assert_eq!(keyspace.keys(&statement, limit), ["a3", "a4", "c3", "c4"]);
+        assert_eq!(keyspace.keys(&descending, limit), ["c4", "c3", "a4", "a3"]);
+
+        let answered = keyspace.answered_bytes.load(Relaxed);
+        assert!(answered < 5_000, "{answered} bytes");
+    }
+}
+
+#[test]
+fn a_select_of_whole_keys_fails_if_one_of_their_partitions_does() {
+    let mut keyspace = Keyspace::filled(4);
+    let statement = "SELECT * FROM tab WHERE p IN ['a', 'b', 'c'] AND s = 1";
+    let request = call("ExecuteStatement", &json!({"Statement": statement}));
+
+    let counts = Vec::from_iter((0..4).map(|partition| {
+        keyspace.down = Some(partition);
+        keyspace.answer(&request)["Items"].as_array().map(Vec::len)
+    }));
+    assert!(counts.contains(&None), "{counts:?}");
+    assert!(
+        counts.iter().flatten().all(|count| *count == 3),
+        "{counts:?}"
+    );
 }
