@@ -36,6 +36,25 @@ impl Follower {
 }
 
 impl Raft {
+    /// A *patient* follower learns the commit index only with the next entries or heartbeat, which saves a message for each commit.
+    /// When its patience ends, it asks for the index at once.
+    pub fn set_patient(&mut self, is_patient: bool) {
+        let must_ask = !is_patient && self.untold_commit().is_some();
+        self.is_patient = is_patient;
+
+        if must_ask {
+            self.send_accepted();
+        }
+    }
+
+    /// The last entry that the leader may have committed without telling this follower, if that is patient.
+    pub fn untold_commit(&self) -> Option<LogIndex> {
+        let Role::Follower(follower) = &self.role else {
+            return None;
+        };
+        (self.is_patient && follower.commit < follower.accepted).then_some(follower.accepted)
+    }
+
     /// Accepts the sender as leader of the current term.
     fn follow(&mut self, from: ReplicaId) -> Result<&mut Follower, Error> {
         if let Some(other) = self.leader()
@@ -130,10 +149,20 @@ impl Raft {
         };
         let durable = follower.accepted.min(self.log.durable());
         follower.acknowledged = durable;
-        let reply = Body::Accepted {
-            accepted: follower.accepted,
-            durable,
-            round: follower.round,
+
+        let (accepted, round) = (follower.accepted, follower.round);
+        let reply = if self.is_patient {
+            Body::AcceptedPatiently {
+                accepted,
+                durable,
+                round,
+            }
+        } else {
+            Body::Accepted {
+                accepted,
+                durable,
+                round,
+            }
         };
         self.send(leader, reply);
     }

@@ -121,6 +121,13 @@ impl Leader {
         }
     }
 
+    /// Schedules a message with the commit index for the followers that want it at once.
+    fn announce_commit(&mut self) {
+        for follower in self.followers.values_mut() {
+            follower.is_message_due |= !follower.is_patient;
+        }
+    }
+
     /// Records a reply. Returns the follower's progress, or `None` if it is no longer a member.
     fn on_response(
         &mut self,
@@ -177,6 +184,16 @@ impl Leader {
 }
 
 impl Raft {
+    /// A follower that is no longer patient gets the commit index that it may have missed.
+    pub(crate) fn note_patience(&mut self, from: ReplicaId, is_patient: bool) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(follower) = leader.followers.get_mut(&from)
+        {
+            follower.is_message_due |= follower.is_patient && !is_patient;
+            follower.is_patient = is_patient;
+        }
+    }
+
     pub(crate) fn on_accepted(
         &mut self,
         from: ReplicaId,
@@ -242,7 +259,7 @@ impl Raft {
                 && self.commit == self.log.last().index
             {
                 // No later entry will tell the followers soon.
-                leader.schedule_messages();
+                leader.announce_commit();
             }
             self.continue_membership_change();
         }

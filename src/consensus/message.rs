@@ -130,6 +130,15 @@ pub enum Body {
     /// The reply to a message of an old term. [`Message::term`] has the new one. Without this reply, a leader would not learn
     /// that its followers have seen a later term.
     NewerTerm,
+    /// Like [`Body::Accepted`], from a [patient](crate::Raft::set_patient) follower.
+    AcceptedPatiently {
+        /// As in [`Body::Accepted`].
+        accepted: LogIndex,
+        /// As in [`Body::Accepted`].
+        durable: LogIndex,
+        /// As in [`Body::Accepted`].
+        round: u64,
+    },
 }
 
 /// The two phases of an election.

@@ -36,6 +36,8 @@ pub struct Progress {
     /// The latest round that it replied to.
     pub(crate) round: u64,
     pub(crate) is_message_due: bool,
+    /// Whether its last reply was [patient](crate::Raft::set_patient).
+    pub(crate) is_patient: bool,
     /// The archived entries that it is getting.
     pub(crate) segment: Option<Arc<Log>>,
 }
@@ -50,6 +52,7 @@ impl Progress {
             last_contact: now,
             round: 0,
             is_message_due: true,
+            is_patient: false,
             segment: None,
         }
     }

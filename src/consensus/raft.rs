@@ -162,6 +162,8 @@ pub struct Raft {
     pub(crate) failed_elections: u64,
     /// See [`Raft::set_sync_ticks`].
     sync_ticks: u64,
+    /// See [`Raft::set_patient`].
+    pub(crate) is_patient: bool,
     pub(crate) snapshot_from: Option<ReplicaId>,
     /// The term that follows term 0.
     first_term: Term,
@@ -216,6 +218,7 @@ impl Raft {
             timer_resets: 0,
             failed_elections: 0,
             sync_ticks: 0,
+            is_patient: false,
             snapshot_from: None,
             first_term: 1,
             hard_state,
@@ -329,7 +332,18 @@ impl Raft {
                 accepted,
                 durable,
                 round,
-            } => self.on_accepted(from, accepted, durable, round)?,
+            } => {
+                self.note_patience(from, false);
+                self.on_accepted(from, accepted, durable, round)?;
+            }
+            Body::AcceptedPatiently {
+                accepted,
+                durable,
+                round,
+            } => {
+                self.note_patience(from, true);
+                self.on_accepted(from, accepted, durable, round)?;
+            }
             Body::Rejected {
                 prev,
                 retry_prev,

@@ -183,7 +183,9 @@ fn acknowledged(messages: &[(ReplicaId, Message)]) -> Option<LogIndex> {
     let answers = messages
         .iter()
         .filter_map(|(_, message)| match message.body {
-            Body::Accepted { durable, .. } => Some(durable),
+            Body::Accepted { durable, .. } | Body::AcceptedPatiently { durable, .. } => {
+                Some(durable)
+            }
             Body::RequestVote { .. }
             | Body::VoteGranted { .. }
             | Body::AppendEntries { .. }

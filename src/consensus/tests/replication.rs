@@ -10,6 +10,7 @@ fn entries(messages: &[(ReplicaId, Message)], to: ReplicaId) -> usize {
         Body::RequestVote { .. }
         | Body::VoteGranted { .. }
         | Body::Accepted { .. }
+        | Body::AcceptedPatiently { .. }
         | Body::Rejected { .. }
         | Body::SnapshotNeeded { .. }
         | Body::TimeoutNow
@@ -134,5 +135,40 @@ fn followers_learn_at_once_what_is_committed() {
     cluster.settle();
     for id in [A, B, C] {
         assert_eq!(cluster.committed(id), position.index);
+    }
+}
+
+#[test]
+fn a_patient_follower_learns_of_a_commit_with_the_next_heartbeat() {
+    let mut cluster = Cluster::new(&[A, B, C], &[]);
+    cluster.replica(B).set_patient(true);
+    cluster.tick(2);
+
+    let index = cluster.propose(A).index;
+    cluster.settle();
+    assert_eq!(cluster.committed(C), index);
+    assert_eq!(cluster.committed(B), index - 1);
+    assert_eq!(cluster.replica(B).untold_commit(), Some(index));
+
+    cluster.tick(2);
+    assert_eq!(cluster.committed(B), index);
+}
+
+#[test]
+fn a_follower_whose_patience_ends_learns_of_commits_at_once() {
+    let mut cluster = Cluster::new(&[A, B, C], &[]);
+
+    // The leader learns of it in time, or only after the commit.
+    for is_before_commit in [false, true] {
+        cluster.replica(B).set_patient(true);
+        cluster.tick(2);
+
+        let index = cluster.propose(A).index;
+        if !is_before_commit {
+            cluster.settle();
+        }
+        cluster.replica(B).set_patient(false);
+        cluster.settle();
+        assert_eq!(cluster.committed(B), index);
     }
 }

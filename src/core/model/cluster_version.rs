@@ -74,6 +74,12 @@ pub enum Feature {
     RevealsByKey,
     /// The log entry of an edited string has only the changed bytes.
     Patches,
+    /// A follower that nobody reads tells its leader that it needs no message about a commit.
+    PatientFollowers,
+    /// Each replica indexes the keys that listings would otherwise have to search. An earlier release would not keep that index current.
+    KeyIndex,
+    /// A clear that follows another keeps the greater of their two dots, as a merge of them does.
+    MergedClears,
 }
 
 impl Feature {
@@ -111,6 +117,9 @@ impl Feature {
             | Self::CausalByDefault
             | Self::RevealsByKey
             | Self::Patches
+            | Self::PatientFollowers
+            | Self::KeyIndex
+            | Self::MergedClears
             | Self::QuestionLane => 12,
         }
     }

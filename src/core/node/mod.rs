@@ -60,7 +60,7 @@ use context::{Context, DeletedReplicas};
 use protocol::Outbox;
 use replica::{Leading, LostEntries, Replica};
 use requests::{Pending, ReplyTo};
-use services::{GroupCommit, Proposal, Services, StepContext, Tracking};
+use services::{GroupCommit, Services, StepContext, Tracking};
 use status::Handicaps;
 use timing::{FAR_HELLO_TICKS, HELLO_TICKS};
 
@@ -347,13 +347,15 @@ impl Node {
         let waiting = self.group_commit.begin(clocks.time, is_committing);
         let may_propose = waiting.is_some();
         self.dirty.extend(waiting.iter().flatten());
+        self.dirty
+            .extend(self.services.beat.begin_flush(clocks.time));
 
         for partition in &self.dirty {
             let replica = self.replicas.get(partition);
             let load = replica.map_or(0, |it| it.load(&self.context));
             self.services.admission.set_load(*partition, load);
         }
-        self.propose_merges(clocks.time);
+        let are_merges_held_back = self.propose_merges(clocks);
 
         // Requests that have waited for room get it first.
         let mut outbox = Outbox::default();
@@ -364,6 +366,11 @@ impl Node {
         }
         self.flush_replicas(clocks, may_propose, &mut outbox);
 
+        // Merges share the messages and syncs of the writes that were just proposed.
+        if are_merges_held_back && !self.services.beat.holds_back_merges() {
+            self.propose_merges(clocks);
+        }
+
         // The replicas may just have answered clients and traces.
         self.follow_verdicts(clocks);
         self.close_used_keyspaces(clocks);
@@ -371,6 +378,8 @@ impl Node {
 
         self.route_returned(clocks);
         self.flush_links(clocks);
+        self.services.beat.end_flush();
+
         let clock = self.services.timestamp(clocks);
         let sends = outbox.into_batches().map(|(to, messages)| {
             let messages = ConsensusMessages { clock, messages };
@@ -378,6 +387,11 @@ impl Node {
         });
         self.services.outputs.extend(sends);
         std::mem::take(&mut self.services.outputs)
+    }
+
+    /// When [`Node::flush`] must be called between two ticks, even if there is no input.
+    pub fn flush_at(&self) -> Option<Time> {
+        self.services.beat.next()
     }
 
     fn flush_replicas(&mut self, clocks: ClockReading, may_propose: bool, outbox: &mut Outbox) {
@@ -408,6 +422,7 @@ impl Node {
                 self.group_commit.wait(partition);
             } else if has_writes && leading.propose_writes(step) {
                 self.group_commit.on_proposed(partition);
+                step.services.beat.on_proposed();
                 let layout = &self.context.config.layout;
                 step.services.colocation.on_proposed(partition, layout);
             }
@@ -446,64 +461,6 @@ impl Node {
         }
     }
 
-    fn propose_merges(&mut self, now: Time) {
-        let merges = &mut self.services.merges;
-        merges.forget_applied(now, |partition, index| {
-            let replica = self.replicas.get(&partition);
-            replica
-                .is_some_and(|it| it.is_leader() && it.applied().state.last_applied.index < index)
-        });
-        let window = self.context.config.regions.merge_window;
-        let admission = &mut self.services.admission;
-        let room = &self.services.room;
-
-        // Clients wait for each step of a reveal. On a slow disk, further batches would make these steps take several times as long.
-        let mut revealing = BTreeSet::new();
-        if self.context.disk_meter.delay.is_slow() {
-            let replicas = self.replicas.values();
-            let replicas = replicas.filter(|it| it.is_in_fresh_reveal(now));
-            revealing.extend(replicas.map(|it| it.partition().keyspace));
-        }
-
-        merges.propose(now, window, |partition, merge| {
-            let has_room = admission.admits_backlog(partition.keyspace)
-                && !revealing.contains(&partition.keyspace);
-            if !merge.is_step() && !has_room {
-                return Proposal::Later;
-            }
-            self.dirty.insert(partition);
-
-            let has_turn = |it: &Replica| {
-                let leader = it.as_leader();
-                it.partition().keyspace == partition.keyspace
-                    && leader.is_some_and(|leader| leader.has_turn_to_reveal(&it.applied().state))
-            };
-            let is_turn_taken = merge.is_step() && self.replicas.values().any(has_turn);
-
-            let Some(replica) = self.replicas.get_mut(&partition) else {
-                return Proposal::Rejected;
-            };
-            if is_turn_taken && !has_turn(replica) {
-                return Proposal::Later;
-            }
-
-            // The filling of a region is a copy, too. Its sender pauses when enough merges wait here.
-            let is_paused =
-                merge.brings_records() && replica.is_filling_paused(&self.context, room);
-
-            let Some(mut leading) = replica.leading() else {
-                return Proposal::Rejected;
-            };
-            if is_paused || leading.awaits_numbering_for(merge) || leading.must_wait(merge) {
-                return Proposal::Later;
-            }
-
-            let index = leading.propose(merge);
-            admission.on_backlog_proposed(partition, replica.load(&self.context));
-            index.map_or(Proposal::Rejected, Proposal::At)
-        });
-    }
-
     /// Tells the other nodes that this one stops. Call it last: when [`Node::is_needed`] is false, or after
     /// a time limit.
     pub fn say_goodbye(&mut self) {
@@ -536,6 +493,9 @@ impl Node {
         }
         self.ticked_at = clocks.time;
         self.dirty.extend(self.replicas.keys());
+        let entries_min = self.context.config.regions.beat_entries_min;
+        self.services.beat.on_tick(entries_min);
+
         // After a pause of this process, at most two ticks count: enough for a heartbeat, but the others were not silent.
         let count = if clocks.time < next.after(TICK) { 1 } else { 2 };
         let (mut is_hello_due, mut is_report_due, mut is_clock_due) = (false, false, false);

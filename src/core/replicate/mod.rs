@@ -85,6 +85,8 @@ pub struct Settings {
     pub pages_in_flight_max: usize,
     /// When a node is merging this many bytes of changes, further ones wait.
     pub merge_window: usize,
+    /// After a tick with so many log entries of its clients, a node exchanges changes in a beat. With fewer, that would rarely join two.
+    pub beat_entries_min: u32,
     /// The greatest size of a change log that is kept for regions that are behind, in bytes.
     pub log_bytes_max: u64,
     /// While a reachable region needs it, a change log may exceed its limit by that limit, or by this many bytes if that is more.
@@ -125,6 +127,7 @@ impl Default for Settings {
             entry_bytes_max: BATCH_BYTES_MAX,
             pages_in_flight_max: 128,
             merge_window: 256 << 10,
+            beat_entries_min: 10,
             log_bytes_max: 64 << 20,
             log_reserve_bytes: 64 << 20,
             truncate_bytes_min: 1 << 20,
@@ -219,6 +222,8 @@ struct Peer {
     told_truncated: VersionVector,
     /// The number of the last message of its stream that was handled.
     handled: Option<u64>,
+    /// At most so many of its batches wait for a status that acknowledges them.
+    unacknowledged_batches: usize,
     /// The stream to the region.
     stream: Stream,
     /// What the stream reads its backlog from.
@@ -290,7 +295,7 @@ pub struct Replicator {
     proposed: VersionVector,
     /// The part that it has proposed after them.
     proposed_parts: BTreeMap<Origin, Part>,
-    /// The changes of other regions whose senders were told that they are merged.
+    /// The merged changes of other regions for which it is decided who hears of them at once.
     acknowledged: VersionVector,
     /// The region from which the changes of each origin come.
     sources: BTreeMap<Origin, RegionId>,

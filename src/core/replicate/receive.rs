@@ -189,6 +189,7 @@ impl Replicator {
         // After a gap, the sender should learn at once what is missing.
         let last = peer.handled.replace(message.number);
         peer.is_status_due |= last != message.number.checked_sub(1);
+        peer.unacknowledged_batches += usize::from(message.item.is_batch());
 
         match message.item {
             StreamItem::Probe => peer.is_status_due = true,

@@ -1,7 +1,7 @@
 //! Tells the other regions what this one has, and what it wants from each.
 
 use crate::state::State;
-use crate::{RegionId, Time};
+use crate::{RegionId, Time, VersionVector};
 
 use super::{
     Effect, Handled, LocalState, Peer, RegionMessage, ReplicationContext, Replicator, Standing,
@@ -20,6 +20,11 @@ impl Replicator {
             self.tell_all();
         }
         self.waiting_until = now.after(self.settings.idle_status_every);
+    }
+
+    /// Whether a client of another region waits until this one has some changes.
+    pub(crate) fn is_waited_for(&self) -> bool {
+        self.peers.values().any(|peer| peer.subscription.is_waiting)
     }
 
     /// Sends the next status to all regions without waiting for the interval.
@@ -67,9 +72,15 @@ impl Replicator {
             }
         }
 
+        let is_merging = !self.merging(state).is_empty();
         for peer in self.peers.values_mut() {
             if std::mem::take(&mut peer.is_status_due) || is_periodic {
                 peer.told_truncated = peer.unsendable(state);
+
+                // The batches that are being merged are still in flight for their sender.
+                if !is_merging {
+                    peer.unacknowledged_batches = 0;
+                }
             }
         }
         if is_periodic {
@@ -94,8 +105,8 @@ impl Replicator {
             || is_over(self.settings.status_every) && has_changed()
     }
 
-    /// Only the sender of merged changes, and regions with a waiting client, hear of them at once. To all regions, the statuses for a fast
-    /// link could fill a slow one.
+    /// The periodic status acknowledges merged changes. Only regions with a waiting client hear of them at once, and their sender if it
+    /// might soon have to stop. Otherwise, the acknowledgements of small writes would take nearly as many bytes as the writes.
     fn acknowledge_merges(&mut self, state: &State) {
         let staged = state.staging.changes();
         for dot in staged.iter() {
@@ -122,7 +133,9 @@ impl Replicator {
             let source = self.sources.get(&dot.origin);
             for (region, peer) in &mut self.peers {
                 let may_be_waiting = peer.status.is_none() || peer.subscription.is_waiting;
-                peer.is_status_due |= may_be_waiting || source == Some(region);
+                let is_half_used =
+                    2 * peer.unacknowledged_batches >= self.settings.pages_in_flight_max;
+                peer.is_status_due |= may_be_waiting || source == Some(region) && is_half_used;
             }
         }
     }
@@ -137,6 +150,13 @@ impl Replicator {
         }
     }
 
+    /// See [`Subscription::merging`].
+    fn merging(&self, state: &State) -> VersionVector {
+        let proposed = self.proposed.iter();
+        let merging = proposed.filter(|dot| dot.number > state.received(dot.origin));
+        merging.collect()
+    }
+
     fn subscription(
         &self,
         moment: ReplicationContext,
@@ -144,14 +164,12 @@ impl Replicator {
         peer: &Peer,
         state: &State,
     ) -> Subscription {
-        let proposed = self.proposed.iter();
-        let merging = proposed.filter(|dot| dot.number > state.received(dot.origin));
         Subscription {
             handled: Handled {
                 message: peer.handled,
                 parts: self.parts_status(state),
             },
-            merging: merging.collect(),
+            merging: self.merging(state),
             staged: state.staging.changes(),
             snapshot_round: self.staging.snapshot_round,
             has_snapshot: peer.snapshot.is_some(),

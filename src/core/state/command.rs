@@ -130,6 +130,18 @@ impl Command {
         )
     }
 
+    /// How many changes of another region's log it brings.
+    pub(crate) fn merged_changes(&self) -> u64 {
+        let Self::Receive {
+            inbound: Inbound::Changes(page, _),
+            ..
+        } = self
+        else {
+            return 0;
+        };
+        page.upto.saturating_sub(page.after)
+    }
+
     /// Whether it is an [`Inbound::Step`].
     pub(crate) fn is_step(&self) -> bool {
         matches!(

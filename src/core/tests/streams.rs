@@ -348,9 +348,14 @@ fn a_comparison_goes_on_after_lost_answers() {
 fn a_backlog_takes_a_detour_around_a_full_link_but_not_around_a_cap() {
     for (load, takes_detour) in [(LinkLoad::Full(1_000), true), (LinkLoad::Capped, false)] {
         let mut cluster = connected(&[US, EU, AP]);
-        cluster.settings.page_bytes_max = 1;
+
+        // Only US sends slowly. The others confirm each of its batches at once, because they know its window.
         cluster.settings.pages_in_flight_max = 1;
+        cluster.elect(EU);
+        cluster.elect(AP);
+        cluster.settings.page_bytes_max = 1;
         cluster.elect(US);
+
         cluster.region(US).replicator.on_links(|_| LinkState {
             load,
             ..LinkState::default()

@@ -79,6 +79,7 @@ enum Event {
     Net(NetEvent),
     Call(Call),
     Order(Order),
+    /// It is time for a tick, or for a flush between two ticks.
     Tick,
     Stop,
 }
@@ -143,7 +144,8 @@ impl EventLoop {
 
     async fn next(&mut self, alarms: &mut Alarms<'_>, accepts_requests: bool) -> Event {
         let next_tick = self.state.last_tick.next_multiple_of(TICK);
-        let tick_at = self.shared.clock.instant(next_tick);
+        let flush_at = self.node.flush_at().unwrap_or(next_tick);
+        let tick_at = self.shared.clock.instant(next_tick.min(flush_at));
         if alarms.tick.deadline() != tick_at {
             alarms.tick.as_mut().reset(tick_at);
         }

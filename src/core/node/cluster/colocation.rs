@@ -1,5 +1,5 @@
-//! Colocates the leaders of a region on one node, the *host*, while clients make many small writes. They then share one
-//! group commit (`services/group_commit.rs`), and so their packets and syncs.
+//! Colocates the leaders of a region on one node, the *host*, while clients make many small writes, here or in other regions. They
+//! then share one group commit (`services/group_commit.rs`), and so their packets and syncs.
 //!
 //! The host alone decides. Only its invitations keep the leaders from returning to the nodes that the layout names.
 
@@ -38,7 +38,7 @@ pub enum ColocationChange {
 
 #[derive(Debug, Default)]
 pub(crate) struct Colocation {
-    /// The log entries that this node has proposed for movable partitions since the last reading.
+    /// The log entries that this node has proposed for movable partitions since the last reading, and the changes that it has merged.
     entries: u64,
     /// How many readings in a row have favoured a beginning.
     streak: u8,
@@ -55,6 +55,13 @@ pub(crate) struct Colocation {
 impl Colocation {
     pub(crate) fn on_proposed(&mut self, partition: PartitionId, layout: &Layout) {
         self.entries += u64::from(is_movable(partition, layout));
+    }
+
+    /// Changes count rather than their entries, which the [beat](crate::node::services::Beat) makes rare however busy the regions are.
+    pub(crate) fn on_merged(&mut self, partition: PartitionId, changes: u64, layout: &Layout) {
+        if is_movable(partition, layout) {
+            self.entries = self.entries.saturating_add(changes);
+        }
     }
 
     pub(crate) fn on_invitation(&mut self, now: Time, host: NodeId) {

@@ -4,6 +4,7 @@ mod archives;
 mod close_time;
 mod layout_change;
 mod links;
+mod merging;
 mod neighbours;
 mod observe;
 mod old_copies;

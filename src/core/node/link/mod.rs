@@ -59,6 +59,11 @@ impl Links {
         self.sender(region, to).offer(partition);
     }
 
+    /// The size of a full batch for a node.
+    pub(super) fn batch_bytes(&mut self, region: RegionId, to: NodeId) -> usize {
+        self.sender(region, to).segment_bytes()
+    }
+
     /// Queues a message of a partition's stream.
     pub(super) fn push(
         &mut self,

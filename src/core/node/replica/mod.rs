@@ -31,7 +31,7 @@ use crate::node::timing::TICK;
 use crate::replicate::{Completeness, Replicator};
 use crate::request::{Consistency, Operation, Outcome, Unavailable};
 use crate::state::{State, Written};
-use crate::{Duration, NodeId, PartitionId, Time, VersionVector, Wall};
+use crate::{Duration, Feature, NodeId, PartitionId, Time, VersionVector, Wall};
 
 use catch_up::CatchUp;
 use group::foreign::first_term;
@@ -442,7 +442,12 @@ impl Replica {
     /// Answers an `eventual` read from this replica's applied state, unless it must [wait for the writer](ApplyDelay::parks_read).
     pub(super) fn read_local(&mut self, pending: Pending, step: &mut StepContext<'_>) {
         let applied = self.applied.state.last_applied.index;
-        if self.apply_delay.parks_read(step.context.ticks, applied) {
+        let untold = self.raft.as_ref().and_then(Raft::untold_commit);
+        let ticks = step.context.ticks;
+        if self
+            .apply_delay
+            .parks_read(ticks, applied, untold.unwrap_or(0))
+        {
             return step.services.requests.park(pending);
         }
 
@@ -567,6 +572,18 @@ impl Replica {
         };
         self.proposed.record_stage_times(raft, step.clocks.time);
         self.rounds.record_stage_times(raft, step.clocks.time);
+
+        // Followers of a strong keyspace save sessions a way to another region, but only with what they have applied.
+        let keyspace = self.partition.keyspace;
+        let is_urgent = raft.is_leader()
+            || has_requests
+            || keyspace == METADATA
+            || step.layout().is_strong(keyspace);
+
+        let may_be_patient = Feature::PatientFollowers.is_in(step.layout().cluster_version);
+        let has_readers = self.apply_delay.has_readers(step.context.ticks);
+        raft.set_patient(may_be_patient && !is_urgent && !has_readers);
+
         let mut ready = raft.take_ready();
         if lacks_state {
             // The follower would delete its own state, which may be the last one, for a snapshot that this replica cannot send.
@@ -583,13 +600,6 @@ impl Replica {
         }
         let has_state = self.snapshot_fetch.is_none() && !self.disk.is_clearing();
         let mut is_delayed = || {
-            // Followers of a strong keyspace save sessions a way to another region, but only with what they have applied.
-            let keyspace = self.partition.keyspace;
-            let is_urgent = raft.is_leader()
-                || has_requests
-                || keyspace == METADATA
-                || step.layout().is_strong(keyspace);
-
             let bytes = raft.bytes_between(self.given_to_applier, ready.committed);
             let ticks = step.context.ticks;
             !is_urgent && self.apply_delay.delays(ticks, ready.committed, bytes)

@@ -26,11 +26,22 @@ pub(crate) struct Merges {
     proposed: Vec<Proposed>,
 }
 
-/// The merges of one keyspace, with their sizes, in the order in which they arrived.
+/// The merges of one keyspace, in the order in which they arrived.
 #[derive(Debug, Default)]
 struct Queue {
-    merges: VecDeque<(PartitionId, Command, usize)>,
+    merges: VecDeque<Waiting>,
     bytes: usize,
+}
+
+/// A merge that is not proposed yet.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) partition: PartitionId,
+    pub(crate) merge: Command,
+    bytes: usize,
+    /// Whether the [beat](super::Beat) has let it go. If it could not be proposed then, it must not wait for the next one: each beat
+    /// might find an evaluation round under way.
+    pub(crate) is_due: bool,
 }
 
 /// What became of a merge that was to be proposed.
@@ -54,13 +65,13 @@ struct Proposed {
 impl Merges {
     /// Queues a merge, or another command that must wait like one. Returns false if the queue is full, except for a step of staging.
     pub(crate) fn push(&mut self, partition: PartitionId, merge: Command) -> bool {
-        let all_bytes: usize = self.waiting.values().map(|queue| queue.bytes).sum();
+        let all_bytes = self.waiting_bytes();
         let queue = self.waiting.entry(partition.keyspace).or_default();
         let is_full = queue.bytes >= WAITING_BYTES_FULL || all_bytes >= ALL_WAITING_BYTES_FULL;
 
         // Clients and batches may be waiting for a step, so it goes before the batches.
         let place = if merge.is_step() {
-            queue.merges.partition_point(|(_, it, _)| it.is_step())
+            queue.merges.partition_point(|it| it.merge.is_step())
         } else if is_full {
             return false;
         } else {
@@ -69,8 +80,26 @@ impl Merges {
 
         let bytes = merge.size_hint();
         queue.bytes += bytes;
-        queue.merges.insert(place, (partition, merge, bytes));
+
+        let waiting = Waiting {
+            partition,
+            is_due: merge.is_step(),
+            merge,
+            bytes,
+        };
+        queue.merges.insert(place, waiting);
         true
+    }
+
+    /// No merge that waits now waits for the beat any longer.
+    pub(crate) fn make_due(&mut self) {
+        for waiting in self.waiting.values_mut().flat_map(|it| &mut it.merges) {
+            waiting.is_due = true;
+        }
+    }
+
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting.values().map(|queue| queue.bytes).sum()
     }
 
     /// The keyspaces of which more than so many bytes wait.
@@ -102,7 +131,7 @@ impl Merges {
         &mut self,
         now: Time,
         window: usize,
-        mut propose: impl FnMut(PartitionId, &Command) -> Proposal,
+        mut propose: impl FnMut(&Waiting) -> Proposal,
     ) {
         let mut merging: usize = self.proposed.iter().map(|merge| merge.bytes).sum();
         let mut turns: Vec<_> = self.waiting.iter_mut().collect();
@@ -111,9 +140,10 @@ impl Merges {
         for (keyspace, queue) in turns {
             let mut next = 0;
             while merging < window
-                && let Some(&(partition, ref merge, bytes)) = queue.merges.get(next)
+                && let Some(waiting) = queue.merges.get(next)
             {
-                let proposal = propose(partition, merge);
+                let (partition, bytes) = (waiting.partition, waiting.bytes);
+                let proposal = propose(waiting);
                 if proposal == Proposal::Later {
                     next += 1;
                     continue;

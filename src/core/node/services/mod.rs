@@ -1,5 +1,6 @@
 //! What the replicas of a node share: its outputs, its hybrid logical clock, counters and rate limits.
 
+mod beat;
 mod closing;
 mod copy_pace;
 mod group_commit;
@@ -23,6 +24,7 @@ use crate::node::status::{EntryTimes, RecentClaims, View, WriteTimes};
 use crate::request::Outcome;
 use crate::{NodeId, PartitionId, Timestamp, Wall};
 
+pub(super) use beat::Beat;
 pub(super) use group_commit::GroupCommit;
 pub(super) use merges::Proposal;
 pub(super) use room::Room;
@@ -46,6 +48,7 @@ pub(super) struct Services {
     pub(super) admission: Admission,
     pub(super) merges: Merges,
     pub(super) links: Links,
+    pub(super) beat: Beat,
     pub(super) closing: Closing,
     pub(super) settled: SettledReport,
     pub(super) tracking: Tracking,
@@ -82,6 +85,7 @@ impl Services {
             admission: Admission::new(config.window_bytes_min),
             merges: Merges::default(),
             links: Links::default(),
+            beat: Beat::default(),
             closing: Closing::default(),
             settled: SettledReport::new(config.layout.epoch),
             tracking: Tracking::default(),

@@ -311,3 +311,23 @@ fn leaders_stay_spread_in_a_larger_region() {
     let larger = &mut start(|layout| layout.nodes.extend([(D, US)]));
     assert_eq!(load(larger, ENTRIES, 10), SPREAD);
 }
+
+#[test]
+fn the_writes_of_another_region_gather_the_leaders_too() {
+    let mut cluster = start(|layout| {
+        layout.nodes.insert(D, EU);
+        for keyspace in layout.keyspaces.values_mut() {
+            keyspace.replicas.get_mut(&0).unwrap().insert(EU, vec![D]);
+        }
+    });
+
+    for _ in 0..4 {
+        for _ in 0..ENTRIES {
+            cluster.put(D, "key", "value");
+        }
+        cluster.advance(SECOND);
+        cluster.input(A, Input::Utilisation(10));
+    }
+    cluster.advance(SECOND);
+    assert_eq!(leaders(&cluster), COLOCATED);
+}

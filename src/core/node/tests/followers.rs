@@ -27,7 +27,7 @@ impl Cluster {
 
 #[test]
 fn a_follower_delays_small_entries_until_the_next_tick() {
-    let mut cluster = Cluster::new(&[A, B, C]);
+    let mut cluster = Cluster::before_upgrade(&[A, B, C]);
     assert!(cluster.write_twice("small") > 0);
 
     cluster.advance(100 * MILLISECOND);
@@ -36,13 +36,34 @@ fn a_follower_delays_small_entries_until_the_next_tick() {
 }
 
 #[test]
+fn a_follower_that_nobody_reads_gets_no_message_about_a_commit() {
+    for (mut cluster, expected) in [
+        (Cluster::before_upgrade(&[A, B, C]), 2),
+        (Cluster::new(&[A, B, C]), 1),
+    ] {
+        cluster.put(A, "k", "v");
+
+        let mut received = 0;
+        while let Some((from, to, message)) = cluster.sent.pop_front() {
+            received += usize::from(to == C);
+            cluster.input(to, Input::Message(from, message));
+        }
+        assert_eq!(received, expected);
+
+        cluster.advance(300 * MILLISECOND);
+        assert_eq!(cluster.unapplied_entries(), 0);
+    }
+}
+
+#[test]
 fn an_eventual_read_sees_the_delayed_entries_and_ends_the_delays_for_a_while() {
     let mut cluster = Cluster::new(&[A, B, C]);
     cluster.consistency = Some(Consistency::Eventual);
     assert!(cluster.write_twice("delayed") > 0);
 
-    // Neither time nor a message passes.
+    // No time passes.
     let read = cluster.request(C, get("k"));
+    cluster.deliver_messages();
     assert_eq!(cluster.value_of(read), "delayed");
     assert_eq!(cluster.write_twice("at once"), 0);
 

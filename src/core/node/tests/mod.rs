@@ -3,6 +3,7 @@
 
 mod archives;
 mod away;
+mod beat;
 mod clocks;
 mod colocation;
 mod confinement;

@@ -50,6 +50,8 @@ enum Event {
     /// The process exits in an orderly way.
     Stop,
     Tick,
+    /// The time that [`Node::flush_at`] has named.
+    Flush,
     /// The node learns of the newest layout.
     LearnLayout,
     Input(Input),
@@ -492,6 +494,7 @@ impl Simulation {
             Event::Start => self.start(id),
             Event::Stop => self.stop(id),
             Event::Tick => self.tick(id),
+            Event::Flush => self.flush(id),
             Event::Input(input) => self.input(id, input),
             Event::LearnLayout => {
                 let newest = self.layout.clone();
@@ -590,8 +593,14 @@ impl Simulation {
         let Some(process) = self.process(id) else {
             return Ok(());
         };
+        let planned = process.node.flush_at();
         let outputs = process.node.flush(present);
         process.node.assert_invariants();
+
+        if let Some(at) = process.node.flush_at().filter(|at| Some(*at) != planned) {
+            self.count("beats");
+            self.schedule(self.now + (at.0 - present.time.0), id, Event::Flush);
+        }
 
         for output in outputs {
             match output {
@@ -720,8 +729,7 @@ impl Simulation {
         }
 
         // The previous release could not decode it.
-        let is_new = matches!(message, Message::Greeting(..));
-        if is_new && self.machine(to)?.cluster_version < CLUSTER_VERSION {
+        if is_new(&message) && self.machine(to)?.cluster_version < CLUSTER_VERSION {
             return Err(format!(
                 "{} gets a message that its release does not know",
                 to.0
@@ -1045,6 +1053,8 @@ impl Simulation {
                 // At cluster version 11, a disk that hangs for longer than the default would let clients see parts of transactions.
                 reveal_wait: sterna_core::Duration::MAX,
                 merge_window: 1_000,
+                // The clients write too rarely for the default. Some nodes always have a beat, and the others after each write.
+                beat_entries_min: id.0 % 2,
                 backlog_min: 2,
                 ..Settings::default()
             },
@@ -1342,4 +1352,13 @@ impl Simulation {
         });
         partitions.collect::<Vec<_>>().join("\n  ")
     }
+}
+
+/// Whether only this release knows a message.
+fn is_new(message: &Message) -> bool {
+    if let Message::Consensus(batch) = message {
+        let mut bodies = batch.messages.iter().map(|(_, it)| &it.body);
+        return bodies.any(|it| matches!(it, sterna_consensus::Body::AcceptedPatiently { .. }));
+    }
+    matches!(message, Message::Greeting(..))
 }

@@ -202,7 +202,9 @@ impl<'a> Simulation<'a> {
             }
             Event::EndSync => return self.end_sync(id),
             Event::Tick => {
+                let is_patient = self.rng.bool();
                 if let Some(raft) = self.raft(id) {
+                    raft.set_patient(is_patient);
                     raft.tick();
                 }
             }

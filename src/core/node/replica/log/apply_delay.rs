@@ -1,6 +1,8 @@
-//! A follower that nobody reads applies its log once in a tick. Its entries then share a batch, and the wake-ups of two threads.
+//! A follower that nobody reads applies its log once in a tick. Its entries then share a batch, and the wake-ups of two threads. It also
+//! [needs no message](sterna_consensus::Raft::set_patient) about each commit.
 //!
-//! So that readers see no older data, the first `eventual` read waits for the delayed entries, and ends the delays for a while.
+//! So that readers see no older data, the first `eventual` read waits for the entries that are delayed or presumably committed, and ends
+//! the delays for a while.
 
 use sterna_consensus::LogIndex;
 
@@ -26,10 +28,14 @@ pub(crate) struct ApplyDelay {
 }
 
 impl ApplyDelay {
+    pub(crate) fn has_readers(&self, tick: u64) -> bool {
+        tick < self.eager_until
+    }
+
     /// Whether `bytes` of entries, up to `committed`, wait for more. If not, the caller gives them to the applier.
     pub(crate) fn delays(&mut self, tick: u64, committed: LogIndex, bytes: u64) -> bool {
         let is_first_of_tick = std::mem::replace(&mut self.given_at, tick) != tick;
-        if is_first_of_tick || bytes >= DELAYED_BYTES_FULL || tick < self.eager_until {
+        if is_first_of_tick || bytes >= DELAYED_BYTES_FULL || self.has_readers(tick) {
             return false;
         }
 
@@ -37,9 +43,10 @@ impl ApplyDelay {
         true
     }
 
-    /// Notes an `eventual` read. Returns whether the caller must park it.
-    pub(crate) fn parks_read(&mut self, tick: u64, applied: LogIndex) -> bool {
-        if tick >= self.eager_until {
+    /// Notes an `eventual` read. Returns whether the caller must park it. Up to `untold`, the leader may have committed without a word.
+    pub(crate) fn parks_read(&mut self, tick: u64, applied: LogIndex, untold: LogIndex) -> bool {
+        if !self.has_readers(tick) {
+            self.delayed = self.delayed.max(untold);
             self.wait_until = tick + WAIT_TICKS;
         }
         self.eager_until = tick + EAGER_TICKS;

@@ -261,6 +261,7 @@ impl Leading<'_> {
             let Ok(position) = self.raft.propose(entry) else {
                 return self.abort_unproposed(step);
             };
+            step.services.beat.on_proposed();
             running.position = Some(position);
             running.times.on_proposed(step.clocks.time);
             evaluations.last = Some(position);

@@ -1,11 +1,12 @@
 //! Connects the streams of a partition to the [links](crate::node::link) of its node.
 
+use crate::node::cluster::METADATA;
 use crate::node::replica::leader::{Leader, Leading};
 use crate::node::replica::queries::QueryPurpose;
 use crate::node::services::StepContext;
 use crate::node::store::Query;
 use crate::replicate::{Replicator, StreamMessage};
-use crate::{NodeId, RegionId, Time};
+use crate::{NodeId, PartitionId, RegionId, Time};
 
 /// While the leader of a region is not known, its replicas forward a stream in turns of this many seconds. One of them may be cut off.
 const FORWARDER_SECONDS: u64 = 5;
@@ -25,12 +26,22 @@ impl Leading<'_> {
         let Some(replicator) = &self.leader.replicator else {
             return;
         };
+        let may_wait =
+            step.services.beat.holds_back_sending() && !self.leader.is_in_a_hurry(self.partition);
+
         for &region in replicator.regions() {
-            if replicator
-                .demand(step.clocks.time, region, &self.applied.state)
-                .is_some()
-                && let Some(to) = self.stream_target(region, step)
-            {
+            let demand = replicator.demand(step.clocks.time, region, &self.applied.state);
+            let Some(bytes) = demand else { continue };
+            let Some(to) = self.stream_target(region, step) else {
+                continue;
+            };
+
+            // A full batch gains nothing by waiting.
+            let is_full = replicator.has_backlog_for(region)
+                || bytes >= step.services.links.batch_bytes(region, to);
+            if may_wait && !is_full {
+                step.services.beat.send_later(self.partition, step.clocks);
+            } else {
                 step.services.links.offer(region, to, self.partition);
             }
         }
@@ -104,6 +115,13 @@ impl Leading<'_> {
 }
 
 impl Leader {
+    /// Whether somebody waits until the changes of this partition are exchanged, here or in another region.
+    pub(crate) fn is_in_a_hurry(&self, partition: PartitionId) -> bool {
+        partition.keyspace == METADATA
+            || !self.region_waits.is_empty()
+            || self.replicator().is_some_and(Replicator::is_waited_for)
+    }
+
     /// Whether the batch in this message of a stream is still worth sending.
     pub(crate) fn is_awaited(&self, region: RegionId, number: u64) -> bool {
         // A forwarded stream may go back with each new forwarder. If that ended its batches, a large one would never arrive.
