@@ -11,7 +11,7 @@ use crate::{Dot, Element, Selection, Sum, Version, VersionVector};
 /// The removals from a set or map. They hide its members at once, and sweeps delete them later.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Clear {
-    /// The last change that cleared or trimmed the collection.
+    /// The greatest of the changes that have cleared or trimmed the collection.
     pub dot: Dot,
     /// The versions that are removed from all members.
     pub all: Observed,

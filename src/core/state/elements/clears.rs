@@ -9,8 +9,8 @@ use crate::state::change::Change;
 use crate::state::migrate::Rule;
 use crate::state::scan_records;
 use crate::{
-    Clear, Collection, Dot, Element, KeyspaceKind, Observed, Record, RecordKey, Trim, TrimRange,
-    VersionVector,
+    Clear, Collection, Dot, Element, Feature, KeyspaceKind, Observed, Record, RecordKey, Trim,
+    TrimRange, VersionVector,
 };
 
 use super::Elements;
@@ -166,12 +166,20 @@ impl Elements<'_> {
             all,
             trims: trims.into_iter().collect(),
         };
-        if Rule::LastingTombstones.is_in(self.data.state().cluster_version) {
+
+        let cluster_version = self.data.state().cluster_version;
+        if Rule::LastingTombstones.is_in(cluster_version) {
             clear.trims.push(Trim::writer(change.dot));
         }
+
         if let Some(Record::Clear(before)) = self.data.load(&key, store)? {
+            // Other regions merge the two. With another dot here, the digests would differ until the clear is collected.
+            if Feature::MergedClears.is_in(cluster_version) {
+                clear.dot = clear.dot.max(before.dot);
+            }
             clear.extend(before);
         }
+
         self.data.garbage_mut().add_clear(&key, store);
         self.put(key, &Record::Clear(clear), change, store)
     }

@@ -159,6 +159,23 @@ fn the_notes_go_with_their_entries() {
 }
 
 #[test]
+fn regions_that_trim_a_stream_in_turn_have_the_same_digest() {
+    let mut regions = Regions::new(Sizes::DEFAULT);
+    add(&mut regions.a, 1..=9);
+    regions.exchange();
+
+    for (is_in_a, trim) in [(true, "MINID 3"), (false, "MINID 5"), (true, "MINID 7")] {
+        let region = if is_in_a {
+            &mut regions.a
+        } else {
+            &mut regions.b
+        };
+        assert_eq!(region.run(NOW, &format!("XTRIM k {trim}")), "2");
+        regions.settle();
+    }
+}
+
+#[test]
 fn before_the_upgrade_a_reader_goes_by_ids() {
     let mut regions = Regions::with_version(CLUSTER_VERSION_MIN);
     add(&mut regions.a, [2].into_iter());
