@@ -923,3 +923,70 @@ fn a_former_leader_waits_longer_for_the_fate_of_its_commands_if_syncs_are_slow()
         assert_eq!(cluster.outcome(write), Some(Outcome::Unknown));
     }
 }
+
+#[test]
+fn a_wait_is_renewed_without_a_round_four_times_in_a_row() {
+    let mut cluster = start(&[A], &[]);
+
+    for attempt in 0..11 {
+        let request = send_blocking_since(&mut cluster, A, 1);
+        let has_round = !cluster.machine(A).rounds.is_empty();
+        assert_eq!(has_round, attempt % 5 == 0, "attempt {attempt}");
+
+        if has_round {
+            cluster.evaluate(A, blocks_on(KEY));
+        }
+        cluster.advance(500 * MILLISECOND);
+        assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+    }
+}
+
+#[test]
+fn a_renewed_wait_misses_no_element() {
+    for is_pushed_before in [true, false] {
+        let mut cluster = start(&[A], &[]);
+        send_blocking_since(&mut cluster, A, 1);
+        cluster.evaluate(A, blocks_on(KEY));
+        cluster.advance(500 * MILLISECOND);
+
+        let push = |cluster: &mut Cluster| {
+            cluster.send_batch(A);
+            let ready = vec![(KEY, 1)];
+            cluster.evaluate(A, Evaluation { ready, ..adds(1) });
+        };
+
+        if is_pushed_before {
+            push(&mut cluster);
+            send_blocking_since(&mut cluster, A, 1);
+            assert_eq!(cluster.machine(A).rounds.len(), 1);
+        } else {
+            let request = send_blocking_since(&mut cluster, A, 1);
+            push(&mut cluster);
+            assert_eq!(cluster.outcome(request), Some(SEND_AGAIN));
+        }
+    }
+}
+
+#[test]
+fn a_merge_whose_beat_has_met_a_round_follows_that_round() {
+    let mut cluster = start(&[A], &[D]);
+    cluster
+        .machine(D)
+        .node
+        .context
+        .config
+        .regions
+        .beat_entries_min = 0;
+    cluster.advance(100 * MILLISECOND);
+
+    cluster.send_batch(D);
+    cluster.send_batch(A);
+    cluster.evaluate(A, adds(1));
+    cluster.advance(20 * MILLISECOND);
+    assert_eq!(cluster.machine(D).node.services.merges.counts(), (0, 1));
+
+    // The round writes nothing, and the next one is waiting.
+    cluster.send_batch(D);
+    cluster.evaluate(D, reads(1));
+    assert_eq!(cluster.machine(D).node.services.merges.counts(), (0, 0));
+}

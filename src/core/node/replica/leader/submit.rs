@@ -93,7 +93,7 @@ impl Leading<'_> {
         } else if awaits_reveal {
             leader.hold_for_reveal(pending, &self.applied.state, requests);
         } else if pending.request.operation.is_task() {
-            leader.evaluations.push(pending, requests);
+            leader.evaluations.push(pending, step);
         } else if pending.is_write() {
             // The clocks of the client's region may be behind.
             if layout.is_strong(self.partition.keyspace) {

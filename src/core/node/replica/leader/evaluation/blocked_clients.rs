@@ -15,6 +15,8 @@ use crate::node::services::StepContext;
 use crate::request::Operation;
 use crate::{Duration, Time, Wall};
 
+use super::renewals::{Renewal, Renewals};
+
 /// A command batch waits at most this long. Then its client must ask again, because it may have left.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a command batch keeps its place while its node resends it.
@@ -32,6 +34,8 @@ struct BlockedBatch {
     keys: Vec<Bytes>,
     wanted: Wanted,
     until: Time,
+    /// How often it has been [renewed](super::renewals) since its last round. `None` if it needs a round.
+    renewed: Option<u8>,
 }
 
 /// The command batches that compete for the same elements of a key.
@@ -61,6 +65,7 @@ pub(super) struct BlockedClients {
     resending: BTreeMap<Wall, Time>,
     /// Resent batches that have overtaken earlier ones, by the start of their wait.
     resent: Vec<(Option<Wall>, Ticket)>,
+    renewals: Renewals,
 }
 
 /// When the client of a command batch began to wait. `None` if it has no blocking command.
@@ -83,6 +88,33 @@ impl BlockedClients {
         wanted: &Wanted,
         step: &mut StepContext<'_>,
     ) {
+        let renewed = (*wanted == Wanted::Element).then_some(0);
+        self.block(batch, keys.to_vec(), wanted, renewed, step);
+    }
+
+    /// Blocks a resent command batch again without a round, if that would only do the same. Returns whether it has.
+    pub(super) fn renew(&mut self, ticket: Ticket, step: &mut StepContext<'_>) -> bool {
+        let pending = step.request(ticket);
+        let (Some(since), Some(batch)) = (since(pending), pending.request.operation.batch()) else {
+            return false;
+        };
+        let Some(Renewal { keys, count, .. }) = self.renewals.take(since, batch) else {
+            return false;
+        };
+
+        self.resending.remove(&since);
+        self.block(ticket, keys, &Wanted::Element, Some(count + 1), step);
+        true
+    }
+
+    fn block(
+        &mut self,
+        batch: Ticket,
+        keys: Vec<Bytes>,
+        wanted: &Wanted,
+        renewed: Option<u8>,
+        step: &mut StepContext<'_>,
+    ) {
         let requests = &mut step.services.requests;
         requests.set_stage(batch, RequestStage::Queued(Reason::Element));
         let pending = requests.get(batch);
@@ -90,7 +122,7 @@ impl BlockedClients {
 
         self.last_place += 1;
         let place = (since(pending), self.last_place);
-        for key in keys {
+        for key in &keys {
             let queues = self.queues.entry(key.clone()).or_default();
             let queue = queues.entry(wanted.clone()).or_default();
             queue.waiting.insert(place);
@@ -99,9 +131,10 @@ impl BlockedClients {
         let until = until.min(pending.timeout_at);
         let blocked = BlockedBatch {
             batch,
-            keys: keys.to_vec(),
+            keys,
             wanted: wanted.clone(),
             until,
+            renewed,
         };
         self.waiting.insert(place, blocked);
     }
@@ -109,6 +142,8 @@ impl BlockedClients {
     /// Wakes one command batch for each element added to a key. If none was added, wakes one anyway, unless one is awake: elements may be
     /// left.
     pub(super) fn wake(&mut self, key: &Bytes, added: usize, step: &mut StepContext<'_>) {
+        self.renewals.on_changed(key);
+
         let Some(queues) = self.queues.get(key) else {
             return;
         };
@@ -151,17 +186,41 @@ impl BlockedClients {
         for (_, woken) in lost {
             self.end_wake_up(&woken, 1, step);
         }
+
+        self.renewals = Renewals::default();
         let over = self.waiting.iter().filter(|(_, it)| it.until <= now);
         for place in Vec::from_iter(over.map(|(place, _)| *place)) {
+            self.offer_renewal(place, step);
             self.return_to_sender(place, step);
+        }
+    }
+
+    fn offer_renewal(&mut self, place: Place, step: &StepContext<'_>) {
+        let Some(blocked) = self.waiting.get(&place) else {
+            return;
+        };
+        let batch = step.request(blocked.batch).request.operation.batch();
+
+        // An earlier client that was woken may leave its element, and would then find nobody to pass its wake-up to.
+        let has_woken = |key| {
+            let queue = self.queues.get(key).and_then(|it| it.get(&blocked.wanted));
+            queue.is_some_and(|it| it.woken > 0)
+        };
+
+        if let (Some(since), Some(count), Some(batch)) = (place.0, blocked.renewed, batch)
+            && !blocked.keys.iter().any(has_woken)
+        {
+            let (batch, keys) = (batch.clone(), blocked.keys.clone());
+            self.renewals.offer(since, Renewal { batch, keys, count });
         }
     }
 
     /// Makes all clients retry at the next tick, because the state that blocked them may never be committed.
     pub(super) fn wake_all(&mut self) {
-        self.waiting
-            .values_mut()
-            .for_each(|waiting| waiting.until = Time(0));
+        self.renewals = Renewals::default();
+        for waiting in self.waiting.values_mut() {
+            (waiting.until, waiting.renewed) = (Time(0), None);
+        }
     }
 
     fn end_wake_up(&mut self, woken: &WakeUp, passed_on: usize, step: &mut StepContext<'_>) {

@@ -6,6 +6,7 @@
 
 mod blocked_clients;
 mod parked;
+mod renewals;
 mod round;
 
 use std::collections::VecDeque;
@@ -63,10 +64,13 @@ pub(super) struct Evaluations {
 }
 
 impl Evaluations {
-    pub(super) fn push(&mut self, batch: Pending, requests: &mut Requests) {
+    pub(super) fn push(&mut self, batch: Pending, step: &mut StepContext<'_>) {
         let since = since(&batch);
-        let ticket = requests.queue(batch, Reason::Turn);
-        self.queue.extend(self.blocked.admit(ticket, since));
+        let ticket = step.services.requests.queue(batch, Reason::Turn);
+
+        if !self.blocked.renew(ticket, step) {
+            self.queue.extend(self.blocked.admit(ticket, since));
+        }
     }
 
     /// Whether any task may still write. Queued commits and aborts do not count: the caller checks for open transactions.
