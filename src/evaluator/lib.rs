@@ -125,6 +125,12 @@ impl Evaluator {
         self.expired_keys
     }
 
+    /// How many large keys of a partition were loaded again after their eviction, since the last call.
+    pub fn take_reloads(&mut self, partition: PartitionId) -> u64 {
+        let cache = self.caches.get_mut(&partition);
+        cache.map_or(0, ObjectCache::take_reloads)
+    }
+
     /// Large values that the last round has given up, so that another thread can free them. Otherwise the next round does.
     pub fn take_discarded(&mut self) -> Garbage {
         let caches = self.caches.values_mut();
@@ -144,7 +150,7 @@ impl Evaluator {
             caches.sort_by_key(|cache| cache.oldest());
             for cache in caches {
                 if excess > 0 {
-                    excess = cache.evict(excess, self.sizes.ends());
+                    excess = cache.evict(excess, self.sizes);
                 }
             }
         }

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use bytes::{BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use crate::model::store::Span;
 use crate::{Dot, KeyspaceId, Origin, PartitionId, RegionId, Token};
 
 /// A kind of collection.
@@ -396,6 +397,13 @@ pub(crate) fn push_escaped(out: &mut Vec<u8>, key: &[u8]) {
             out.push(0xff);
         }
     }
+}
+
+/// Whether all records in a span belong to one key.
+pub fn is_within_one_key(span: &Span) -> bool {
+    let key = split_stored(&span.from).map(|(key, _)| key);
+    key.zip(span.to.as_ref())
+        .is_some_and(|(key, to)| to.starts_with(key))
 }
 
 /// Splits the stored key of a record into [`stored_key`] and the element.

@@ -13,6 +13,7 @@ use crate::model::store::{ColumnFamily, Span, StoreError, has_valid_checksum};
 use crate::{PartitionId, Read, RecordKey, Token};
 
 use super::heads::{Records, Recount};
+use super::key_index::IndexAudit;
 use super::live::{LiveSize, stored_live_bytes};
 use super::merge::leaves_span;
 use super::tables::RowAudit;
@@ -68,16 +69,14 @@ pub fn audit_step(
     on_bytes: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) -> Result<Option<AuditCursor>, StoreError> {
     let store = &Records::open(partition, rows)?;
-    let mut tally = Tally::new(partition, partitions, store);
+    let mut tally = Tally::new(partition, partitions, store)?;
     let mut bytes = 0;
     let mut last_leaf = None;
     let mut next = None;
 
     let mut spans = spans(partition, partitions);
-    spans.push((
-        ColumnFamily::Meta,
-        Span::prefix(&names::summary(partition, &[])),
-    ));
+    let local = [names::summary(partition, &[]), names::key_index(partition)];
+    spans.extend(local.map(|prefix| (ColumnFamily::Meta, Span::prefix(&prefix))));
 
     for (number, (space, span)) in spans.into_iter().enumerate() {
         let span = match from {
@@ -147,13 +146,18 @@ struct Tally<'a> {
     live: LiveSize,
     recount: Recount,
     derived: RowAudit,
+    index: IndexAudit,
     /// The first contradiction. It counts only if the partition is complete.
     counted: Result<(), StoreError>,
 }
 
 impl<'a> Tally<'a> {
-    fn new(partition: PartitionId, partitions: u16, store: &'a Records<'a>) -> Self {
-        Self {
+    fn new(
+        partition: PartitionId,
+        partitions: u16,
+        store: &'a Records<'a>,
+    ) -> Result<Self, StoreError> {
+        Ok(Self {
             partition,
             partitions,
             store,
@@ -161,8 +165,9 @@ impl<'a> Tally<'a> {
             live: LiveSize::default(),
             recount: Recount::default(),
             derived: RowAudit::default(),
+            index: IndexAudit::new(partition, store)?,
             counted: Ok(()),
-        }
+        })
     }
 
     /// The key and the leaf of a row, if it is a record.
@@ -189,6 +194,9 @@ impl<'a> Tally<'a> {
             if self.counted.is_ok() {
                 self.counted = self.recount.add(name, stored, self.store);
             }
+            if self.counted.is_ok() {
+                self.counted = self.index.add((name, stored), self.store);
+            }
             if LiveSize::is_kept(self.partition) {
                 self.live.replace(0, stored_live_bytes(&key, name, stored));
             }
@@ -213,6 +221,7 @@ impl<'a> Tally<'a> {
 
         let digest = load_digest(self.partition, &leaves, self.store)?;
         let mut is_equal = leaves.all(|leaf| self.digest.leaf(leaf) == digest.leaf(leaf));
+        is_equal &= self.index.is_equal(is_whole, self.store)?;
         if is_whole {
             self.recount.finish(self.store)?;
             is_equal &= self.live == state.live && self.derived.is_equal();

@@ -10,12 +10,13 @@ use crate::model::store::{ColumnFamily, StoreError, decode_value};
 use crate::{Element, KeyspaceId, PartitionId, Read, RecordKey, Token, VersionVector, Wall};
 
 use super::index::names_in;
+use super::key_index::Kind;
 use super::names;
 use super::read::load_record;
 use super::redis::deadlines::due_at;
 use super::redis::plain::PlainKey;
 use super::redis::view::{Clears, Gaps, KeyTime, KeyView, expiry};
-use super::walk::{Next, walk};
+use super::walk::{Next, walk_kind};
 
 /// Keys whose tokens differ only in this many low bits share a page, because a `SCAN` cursor lacks these bits.
 const UNORDERED_BITS: u32 = 12;
@@ -38,6 +39,8 @@ pub struct KeyName {
 pub struct NamesQuery {
     /// The first token.
     pub from: Token,
+    /// The page may lack the keys of other databases than this one.
+    pub database: Option<u8>,
     /// The page ends after this many keys.
     pub keys_max: usize,
     /// The page also ends after this many records, perhaps without any key.
@@ -71,61 +74,70 @@ pub fn key_names(
     let (mut records, mut last_start) = (0, None);
     let gaps = Gaps::load(partition, store)?;
     let from = token_name(partition.records(), query.from);
-    walk(partition, partitions, &from, store, |name, stored, _| {
-        let (Some((prefix, _)), Some(record_key)) =
-            (split_stored(name), RecordKey::of_stored(name))
-        else {
-            return Ok(Next::Record);
-        };
-        let plain = PlainKey::of_value(partition.records(), &record_key, name, store)?;
-        let RecordKey { key, element } = record_key;
-        let token = Token::of(&key);
-        if prefix != current {
-            let start = Token(token.0 >> UNORDERED_BITS << UNORDERED_BITS);
-            let is_full = page.names.len() >= query.keys_max || records >= query.records_max;
-            if last_start.replace(start).is_some_and(|last| last != start) && is_full {
-                page.next = Some(start);
-                return Ok(Next::Stop);
-            }
-            (current, clears, budget) = (prefix.to_vec(), Clears::default(), query.key_records_max);
-        }
-        let cost = 1 + stored.len() / 1024;
-        (records, budget) = (records + cost, budget.saturating_sub(cost));
-        let record = decode_value(ColumnFamily::Records, name, stored)?;
-        let mut expires = false;
-        let found = match clears.live(&element, record) {
-            None if budget > 0 => return Ok(Next::Record),
-            None => None,
-            Some((first, record)) => {
-                let view = match plain {
-                    Some(plain) => plain.view(partition.records(), &key, &record, time),
-                    None => KeyView::open(partition.records(), &key, time, store)?
-                        .without_early(&gaps, store)?,
-                };
-                expires = view.deadline().is_some();
-                let mut content = view.visible(first, record);
-                view.apply_field_deadlines(&element, &mut content, store)?;
-                if content.value.is_some() {
-                    Some(Some(first))
-                } else {
-                    let mut left = query.key_records_max;
-                    let found = view.type_within(&mut left, store)?;
-                    records += query.key_records_max - left;
-                    found
+    let kind = query.database.and_then(Kind::of_database);
+
+    walk_kind(
+        (partition, partitions),
+        kind,
+        &from,
+        store,
+        |name, stored, _| {
+            let (Some((prefix, _)), Some(record_key)) =
+                (split_stored(name), RecordKey::of_stored(name))
+            else {
+                return Ok(Next::Record);
+            };
+            let plain = PlainKey::of_value(partition.records(), &record_key, name, store)?;
+            let RecordKey { key, element } = record_key;
+            let token = Token::of(&key);
+            if prefix != current {
+                let start = Token(token.0 >> UNORDERED_BITS << UNORDERED_BITS);
+                let is_full = page.names.len() >= query.keys_max || records >= query.records_max;
+                if last_start.replace(start).is_some_and(|last| last != start) && is_full {
+                    page.next = Some(start);
+                    return Ok(Next::Stop);
                 }
+                (current, clears, budget) =
+                    (prefix.to_vec(), Clears::default(), query.key_records_max);
             }
-        };
-        match found {
-            Some(key_type) => page.names.push(KeyName {
-                token,
-                key,
-                key_type,
-                expires,
-            }),
-            None => page.unknown.push(key),
-        }
-        Ok(Next::after_key(prefix))
-    })?;
+            let cost = 1 + stored.len() / 1024;
+            (records, budget) = (records + cost, budget.saturating_sub(cost));
+            let record = decode_value(ColumnFamily::Records, name, stored)?;
+            let mut expires = false;
+            let found = match clears.live(&element, record) {
+                None if budget > 0 => return Ok(Next::Record),
+                None => None,
+                Some((first, record)) => {
+                    let view = match plain {
+                        Some(plain) => plain.view(partition.records(), &key, &record, time),
+                        None => KeyView::open(partition.records(), &key, time, store)?
+                            .without_early(&gaps, store)?,
+                    };
+                    expires = view.deadline().is_some();
+                    let mut content = view.visible(first, record);
+                    view.apply_field_deadlines(&element, &mut content, store)?;
+                    if content.value.is_some() {
+                        Some(Some(first))
+                    } else {
+                        let mut left = query.key_records_max;
+                        let found = view.type_within(&mut left, store)?;
+                        records += query.key_records_max - left;
+                        found
+                    }
+                }
+            };
+            match found {
+                Some(key_type) => page.names.push(KeyName {
+                    token,
+                    key,
+                    key_type,
+                    expires,
+                }),
+                None => page.unknown.push(key),
+            }
+            Ok(Next::after_key(prefix))
+        },
+    )?;
     Ok(page)
 }
 

@@ -10,13 +10,14 @@ use crate::model::element::{
 };
 use crate::model::record::{Conflict, Record};
 use crate::model::store::{ColumnFamily, StoreError, decode_value};
-use crate::{Collection, Element, PartitionId, Read, RecordKey, Wall};
+use crate::{Collection, Element, KeyspaceKind, PartitionId, Read, RecordKey, Wall};
 
 use super::State;
 use super::inspect::Filter;
+use super::key_index::Kind;
 use super::read::{Value, clear_of, etag_of, visible_counter, visible_element, visible_value};
 use super::redis::view::{Gaps, KeyTime};
-use super::walk::{Next, READ_BYTES_MAX, walk};
+use super::walk::{Next, READ_BYTES_MAX, walk_kind};
 
 /// What a listing shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -247,7 +248,9 @@ fn scan(
             Next::Record
         })
     };
-    walk(partition, partitions, &from, store, visit)?;
+
+    let kind = indexed_kind(query.listed).filter(|_| partition.kind() == KeyspaceKind::Http);
+    walk_kind((partition, partitions), kind, &from, store, visit)?;
     Ok((items, next.map(|next| Stop { last, next })))
 }
 
@@ -340,5 +343,14 @@ fn listed_tags(listed: Listed) -> (u8, u8) {
         Listed::Counters => (COUNTER, COUNTER),
         Listed::Collections(Collection::Map) => (FIELD_COUNTER, FIELD),
         Listed::Collections(Collection::Set) => (MEMBER, MEMBER),
+    }
+}
+
+fn indexed_kind(listed: Listed) -> Option<Kind> {
+    match listed {
+        Listed::Values | Listed::Keys => None,
+        Listed::Conflicts => Some(Kind::Conflicts),
+        Listed::Counters => Some(Kind::Counter),
+        Listed::Collections(collection) => Some(Kind::Collection(collection)),
     }
 }

@@ -64,15 +64,24 @@ impl StateMachine {
 
     /// Whether [`StateMachine::convert`] has something to do.
     pub fn is_converting(&self) -> bool {
+        self.lacks_heads() || self.data.is_indexing_keys()
+    }
+
+    fn lacks_heads(&self) -> bool {
         self.data.id().kind() == KeyspaceKind::Redis
             && Rule::HeadRows.is_in(self.data.state().cluster_version)
             && self.converted != Converted::All
     }
 
-    /// Converts about this many more records to head rows. Each replica does this at its own pace, since it changes no result.
+    /// Converts about this many more records to head rows, or else indexes their keys. Each replica does this at its own pace, since it
+    /// changes no result.
     pub fn convert(&mut self, records: usize, rows: &mut impl Store) -> Result<(), StoreError> {
-        if self.is_converting() {
+        if self.lacks_heads() {
             self.converted = self.writer(rows).convert(records)?;
+        }
+
+        if !self.lacks_heads() && self.data.is_indexing_keys() {
+            self.data.index_keys(records, rows)?;
         }
         Ok(())
     }
@@ -94,7 +103,7 @@ impl StateMachine {
     /// Lets this replica keep summaries from now on. They cost a row for each write, which pays only if the old values are not in memory.
     pub fn begin_summaries(&mut self, rows: &mut impl Store) {
         // A conversion changes heads.
-        if !self.is_converting() {
+        if !self.lacks_heads() {
             self.data.begin_summaries(rows);
         }
     }
@@ -107,6 +116,7 @@ impl StateMachine {
             self.head_bytes_max,
         )
         .with_summaries(self.data.has_summaries())
+        .with_key_index(self.data.has_key_index())
     }
 
     /// When [`Command::Sweep`] has something to do: once [`Coverage::collected_at`](crate::Coverage) has reached this time. `None` if there

@@ -20,6 +20,7 @@ mod heads;
 mod idempotency;
 mod index;
 mod inspect;
+mod key_index;
 mod key_names;
 mod list;
 mod live;
@@ -68,6 +69,7 @@ pub use crate::model::element::KeyType;
 pub use crate::model::element::STREAM_POSITION_BYTES;
 pub use crate::model::element::group_record;
 pub use crate::model::element::is_stream_entry;
+pub use crate::model::element::is_within_one_key;
 pub use audit::{AuditCursor, audit, audit_step};
 pub(crate) use batch::BATCH_BYTES_MAX;
 pub use batch::{ChangeLogPosition, ChangesQuery, PageQuery, Part};
@@ -270,12 +272,15 @@ pub fn spans(partition: PartitionId, partitions: u16) -> Vec<(ColumnFamily, Span
     spans
 }
 
-/// The rows that say how a replica stores its records, and count their heads.
-pub(crate) fn layout_spans(partition: PartitionId) -> [(ColumnFamily, Span); 2] {
-    [names::heads(partition), names::census(partition)].map(|name| {
-        let end = [&name[..], &[0]].concat();
-        (ColumnFamily::Meta, Span::prefix(&name).before(&end))
-    })
+/// The rows that say how a replica stores its records, index their keys, and count their heads.
+pub(crate) fn layout_spans(partition: PartitionId) -> [(ColumnFamily, Span); 3] {
+    let one_row = |name: Vec<u8>| Span::prefix(&name).before(&[&name[..], &[0]].concat());
+    let spans = [
+        one_row(names::heads(partition)),
+        Span::prefix(&names::key_index(partition)),
+        one_row(names::census(partition)),
+    ];
+    spans.map(|span| (ColumnFamily::Meta, span))
 }
 
 /// Whether this row is the state of a partition, with which its snapshot ends.

@@ -106,6 +106,13 @@ pub(super) fn census(partition: PartitionId) -> Vec<u8> {
     out
 }
 
+/// How far this replica has built its [index of keys](super::key_index), and the prefix of its entries. [`heads`] is its prefix, too.
+pub(super) fn key_index(partition: PartitionId) -> Vec<u8> {
+    let mut out = heads(partition);
+    out.push(b'I');
+    out
+}
+
 /// Whether this replica keeps summaries. [`heads`] is its prefix, too.
 pub(super) fn has_summaries(partition: PartitionId) -> Vec<u8> {
     let mut out = heads(partition);

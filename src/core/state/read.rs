@@ -11,9 +11,11 @@ use crate::model::record::{Record, Sum, Version, counter_value};
 use crate::model::store::{ColumnFamily, Span, StoreError, continue_if, decode_value, load};
 use crate::state::Etag;
 use crate::{
-    Collection, Element, KeyspaceId, Read, RecordKey, RegionId, Timestamp, VersionVector, Wall,
+    Collection, Element, KeyspaceId, KeyspaceKind, PartitionId, Read, RecordKey, RegionId,
+    Timestamp, VersionVector, Wall,
 };
 
+use super::key_index::collection_size;
 use super::redis::deadlines::DeadlineChange;
 use super::scan_records;
 
@@ -273,12 +275,19 @@ pub fn fields(
 
 /// The number of live members or fields of a collection.
 pub fn size(
-    keyspace: KeyspaceId,
+    partition: PartitionId,
     key: &Bytes,
     collection: Collection,
     now: Wall,
     store: &(impl Read + ?Sized),
 ) -> Result<u64, StoreError> {
+    if partition.kind() == KeyspaceKind::Http
+        && let Some(size) = collection_size(partition, key, collection, store)?
+    {
+        return Ok(size);
+    }
+
+    let keyspace = partition.records();
     let mut count = 0;
     visit(keyspace, key, collection, None, now, store, |_, _| {
         count += 1;

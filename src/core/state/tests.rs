@@ -8,13 +8,14 @@ use sterna_consensus::Position;
 
 use super::partition::PartitionData;
 use super::{
-    Command, Inbound, KeyChange, KeyTime, NamesQuery, PageQuery, ReplicationBatch, Reply, Rules,
-    SWEEP_BUDGET, StagingLimits, StagingMode, StateMachine, estimate_size, key_names, read_record,
+    Command, Inbound, KeyChange, KeyQuery, KeyTime, Listed, NamesQuery, PageQuery,
+    ReplicationBatch, Reply, Rules, SWEEP_BUDGET, StagingLimits, StagingMode, StateMachine,
+    estimate_size, key_names, read_record,
 };
 use crate::{
-    CLUSTER_VERSION, Clear, Collection, ColumnFamily, Dot, Element, KeyspaceId, Observed, Origin,
-    PartitionId, Read, Record, RecordKey, RegionId, Span, Store, StoreError, Timestamp, Token,
-    Trim, Wall, Write, WriteOp,
+    CLUSTER_VERSION, CLUSTER_VERSION_MIN, Clear, Collection, ColumnFamily, Dot, Element,
+    KeyspaceId, Observed, Origin, PartitionId, Read, Record, RecordKey, RegionId, Span, Store,
+    StoreError, Timestamp, Token, Trim, Wall, Write, WriteOp,
 };
 
 const PARTITION: PartitionId = PartitionId {
@@ -366,6 +367,7 @@ fn a_listing_does_not_pass_what_the_engine_keeps_of_swept_keys() {
     region.store.passed.set(0);
     let query = NamesQuery {
         from: Token(0),
+        database: None,
         keys_max: 10,
         records_max: 100,
         key_records_max: 100,
@@ -490,4 +492,142 @@ fn a_clear_is_logged_as_repaired_only_if_no_log_will_bring_its_removals() {
     later.all.upto.add(dot(2, 6));
     later.all.ahead.insert(dot(2, 6));
     assert!(!logs_repair(&later, old, known));
+}
+
+impl Region {
+    /// 5,000 values, ten counters from `n0` on, and the set `s` of 3,000 members.
+    fn with_rare_keys(cluster_version: u16) -> Self {
+        let mut region = Self::at_version(cluster_version);
+        for number in 0..5_000 {
+            let (value, context) = (Bytes::new(), None);
+            region.write(format!("v{number}"), WriteOp::Put { value, context }, false);
+        }
+        for number in 0..10 {
+            region.write(format!("n{number}"), WriteOp::Add(1), false);
+        }
+        region.write("s".to_owned(), members(0..3_000), false);
+        region
+    }
+
+    /// How many keys all pages of a listing have, and how many entries of the store they have passed.
+    fn listed(&self, listed: Listed, visits_max: usize) -> (usize, usize) {
+        let mut query = KeyQuery {
+            listed,
+            prefix: Bytes::new(),
+            from: Bytes::new(),
+            limit: 1_000,
+            bytes_max: 1 << 20,
+            visits_max,
+        };
+
+        self.store.passed.set(0);
+        let mut count = 0;
+        loop {
+            let page = super::keys(PARTITION, 1, &query, Wall(0), &self.store).unwrap();
+            count += page.items.len();
+
+            let Some(next) = page.next else {
+                return (count, self.store.passed.get());
+            };
+            assert!(next > query.from, "each page gets further");
+            query.from = next;
+        }
+    }
+
+    /// The size of the set `s`, and how many entries of the store were passed for it.
+    fn set_size(&self) -> (u64, usize) {
+        self.store.passed.set(0);
+        let size = super::size(
+            PARTITION,
+            &"s".into(),
+            Collection::Set,
+            Wall(0),
+            &self.store,
+        );
+        (size.unwrap(), self.store.passed.get())
+    }
+
+    fn audit(&self) -> Result<(), StoreError> {
+        let mut go_on = |_| std::ops::ControlFlow::Continue(());
+        super::audit(PARTITION, 1, &self.store, &mut go_on)
+    }
+}
+
+#[test]
+fn a_listing_of_rare_keys_passes_few_others() {
+    let region = Region::with_rare_keys(CLUSTER_VERSION);
+
+    for (listed, expected) in [
+        (Listed::Counters, 10),
+        (Listed::Collections(Collection::Set), 1),
+        (Listed::Collections(Collection::Map), 0),
+        (Listed::Conflicts, 0),
+    ] {
+        let (count, passed) = region.listed(listed, 100_000);
+        assert_eq!(count, expected, "{listed:?}");
+        assert!(passed <= 100 * expected, "{listed:?} passes {passed}");
+
+        assert_eq!(region.listed(listed, 1).0, expected, "{listed:?}");
+    }
+}
+
+#[test]
+fn a_size_is_counted_only_while_a_clear_is_not_swept() {
+    let mut region = Region::with_rare_keys(CLUSTER_VERSION);
+    let (add, remove) = (vec!["000001".into()], vec!["000002".into(), "x".into()]);
+    region.write("s".to_owned(), WriteOp::ChangeSet { add, remove }, false);
+    assert_eq!(region.set_size(), (2_999, 0));
+
+    region.write("s".to_owned(), WriteOp::Clear(Collection::Set), false);
+    region.write("s".to_owned(), members(0..7), false);
+    assert_eq!(region.set_size().0, 7);
+
+    while region.is_sweep_due() {
+        region.apply(&Command::Sweep);
+    }
+    assert_eq!(region.set_size(), (7, 0));
+    assert_eq!(region.audit(), Ok(()));
+}
+
+#[test]
+fn the_keys_of_the_previous_release_are_indexed_in_steps_between_writes_and_restarts() {
+    let mut region = Region::with_rare_keys(CLUSTER_VERSION_MIN);
+    assert!(!region.machine.is_converting());
+    region.apply(&Command::Raise {
+        cluster_version: CLUSTER_VERSION,
+    });
+
+    // Steps end within the set, and members change on both sides of them.
+    let mut steps = 0;
+    while region.machine.is_converting() {
+        assert_eq!(region.set_size().0, 3_000);
+        assert_eq!(region.listed(Listed::Counters, 100_000).0, 10 + steps);
+
+        let add = vec![format!("{:06}+", 2_999 - 100 * steps).into()];
+        let remove = vec![format!("{:06}", 100 * steps).into()];
+        region.write("s".to_owned(), WriteOp::ChangeSet { add, remove }, false);
+        region.write(format!("later{steps}"), WriteOp::Add(1), false);
+
+        region.machine.convert(400, &mut region.store).unwrap();
+        region = region.reopened();
+        steps += 1;
+    }
+
+    assert!(steps > 15, "{steps}");
+    assert_eq!(region.set_size(), (3_000, 0));
+    assert_eq!(region.listed(Listed::Counters, 100_000).0, 10 + steps);
+    assert_eq!(region.audit(), Ok(()));
+}
+
+#[test]
+fn an_audit_finds_that_the_index_lacks_a_key() {
+    let mut region = Region::with_rare_keys(CLUSTER_VERSION);
+    let prefix = super::names::key_index(PARTITION);
+
+    let entries = Span::prefix(&prefix).after(&prefix);
+    let first = super::index::names_in(ColumnFamily::Meta, &entries, 1, &region.store);
+    region
+        .store
+        .set(ColumnFamily::Meta, first.unwrap().remove(0), None);
+    assert!(region.audit().is_err());
 }

@@ -8,9 +8,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::model::digest::DIGEST_LEAVES;
+use crate::model::element::split_stored;
 use crate::model::store::{ColumnFamily, Span, StoreError, continue_if};
 use crate::{PartitionId, Read, Token};
 
+use super::key_index::{IndexedKeys, Kind};
 use super::merge::{leaves_span, partition_span};
 use super::names;
 
@@ -68,16 +70,56 @@ pub(super) fn walk(
                     Err(error) => end = Some(Err(error)),
                 }
             }
-            continue_if(steps < STEPS_MAX && end.is_none())
+            let is_within_span = span.to.as_ref().is_none_or(|to| needed < *to);
+            continue_if(steps < STEPS_MAX && is_within_span && end.is_none())
         })?;
         match (end, span.to) {
             (Some(end), _) => return end,
             (None, _) if steps == STEPS_MAX => {}
-            (None, Some(to)) => needed = to,
+            (None, Some(to)) => needed = needed.max(to),
             (None, None) => break,
         }
     }
     Ok(())
+}
+
+/// Like [`walk`], but may leave out the keys that are not of this kind.
+pub(super) fn walk_kind(
+    (partition, partitions): (PartitionId, u16),
+    kind: Option<Kind>,
+    from: &[u8],
+    store: &(impl Read + ?Sized),
+    mut visit: impl FnMut(&[u8], &Bytes, usize) -> Result<Next, StoreError>,
+) -> Result<(), StoreError> {
+    let keys = kind.map(|kind| IndexedKeys::open(partition, kind, store));
+    let Some(mut keys) = keys.transpose()?.flatten() else {
+        return walk(partition, partitions, from, store, visit);
+    };
+
+    let Some(first) = keys.first_from(key_of(from), store)? else {
+        return Ok(());
+    };
+    let from = from.max(first).to_vec();
+
+    // A visitor that stops after some records must get at least one, or its next page would begin at the same place.
+    let mut passed_at_first = None;
+    walk(partition, partitions, &from, store, |name, stored, read| {
+        let key = key_of(name);
+        match keys.first_from(key, store)? {
+            None => Ok(Next::Stop),
+            Some(next) if next > key => Ok(Next::From(next.to_vec())),
+            Some(_) => visit(
+                name,
+                stored,
+                read - *passed_at_first.get_or_insert(read - 1),
+            ),
+        }
+    })
+}
+
+/// The stored key in the name of a record, or all of a name that ends within a key.
+fn key_of(name: &[u8]) -> &[u8] {
+    split_stored(name).map_or(name, |(key, _)| key)
 }
 
 /// The token in the name of a record, or the lowest one with a name that begins like this.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Collection;
-use crate::state::{KeyQuery, ListItem, Listed, keys, size};
+use crate::state::{KeyQuery, ListItem, Listed, MembersQuery, fields, keys, members};
 
 const LISTINGS: [Listed; 4] = [
     Listed::Values,
@@ -35,7 +35,23 @@ fn find(listed: Listed, key: &Bytes, now: Wall, store: &Memory) -> Option<ListIt
             found.unwrap().map(ListItem::Counter)
         }
         Listed::Collections(collection) => {
-            let size = size(keyspace, key, collection, now, store).unwrap();
+            let all = MembersQuery {
+                after: None,
+                limit: usize::MAX,
+                bytes_max: usize::MAX,
+            };
+            let size = match collection {
+                Collection::Set => {
+                    members(keyspace, key, &all, now, store).map(|it| it.items.len())
+                }
+                Collection::Map => fields(keyspace, key, &all, now, store).map(|it| it.items.len()),
+            };
+
+            let size = size.unwrap() as u64;
+            assert_eq!(
+                crate::state::size(PARTITION, key, collection, now, store),
+                Ok(size)
+            );
             (size > 0).then_some(ListItem::Collection)
         }
         Listed::Conflicts | Listed::Keys => panic!("{listed:?} are no part of this test"),

@@ -2,6 +2,7 @@
 
 mod jobs;
 mod lru;
+mod reloads;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use crate::sizes::{Share, Sizes};
 
 use jobs::JobQueue;
 use lru::LruMap;
+use reloads::Reloads;
 
 /// Values of this size are slow to free, so another thread frees them.
 const DISCARDED_BYTES_MIN: usize = 1 << 20;
@@ -112,6 +114,7 @@ pub(crate) struct ObjectCache {
     /// How many records the current round has read.
     records_read: usize,
     pub(crate) jobs: JobQueue,
+    reloads: Reloads,
     share: Share,
     pub(crate) flushes: Flushes,
     pub(crate) watches: Watches,
@@ -270,6 +273,7 @@ impl ObjectCache {
             let load = self
                 .jobs
                 .add_load(key, scope, used.map(|(key, _)| key.clone()));
+            self.reloads.on_load(key);
             return Err(Error::Deferred(Awaited::Job(load)));
         }
         // `prepare` has made the entry the newest.
@@ -483,22 +487,37 @@ impl ObjectCache {
 
     /// Drops the least recently used objects to free `bytes`. Returns how many bytes it could not free.
     ///
-    /// A large sorted set first keeps `ends` members at each end, and these stay for longer than other objects.
-    pub(crate) fn evict(&mut self, mut bytes: usize, ends: usize) -> usize {
+    /// A large sorted set or stream may first keep its ends, and these stay for longer than other objects.
+    pub(crate) fn evict(&mut self, mut bytes: usize, sizes: Sizes) -> usize {
         let pinned = self.jobs.pinned();
+        let is_large = |entry: &Entry| entry.object.loaded_elements() > sizes.large;
+
         for _ in 0..self.entries.len() {
-            let Some((key, entry)) = self.entries.oldest() else {
+            let Some((oldest, entry)) = self.entries.oldest() else {
                 break;
             };
-            let key = key.clone();
-            if entry.written > self.applied || pinned.contains(&key) {
+            let may_go =
+                |key: &Bytes, entry: &Entry| entry.written <= self.applied && !pinned.contains(key);
+
+            let mut key = oldest.clone();
+            if !may_go(&key, entry) {
                 self.entries.touch(&key);
                 continue;
             }
 
+            if is_large(entry) {
+                let is_candidate = |key: &Bytes| {
+                    let entry = self.entries.get(key);
+                    entry.is_some_and(|it| is_large(it) && may_go(key, it))
+                };
+                key = self.reloads.substitute(key, is_candidate);
+                self.reloads.on_evicted(&key);
+            }
+
             let before = self.memory.bytes;
             if let Some(entry) = self.entries.get_mut(&key)
-                && (entry.object.shrink_to_ends(ends) || entry.spared < entry.object.chances())
+                && (entry.object.shrink_to_ends(sizes.ends())
+                    || entry.spared < entry.object.chances())
             {
                 entry.spared += 1;
                 self.memory.count(&key, entry);
@@ -513,6 +532,11 @@ impl ObjectCache {
             }
         }
         bytes
+    }
+
+    /// How many large keys were loaded again after their eviction, since the last call.
+    pub(crate) fn take_reloads(&mut self) -> u64 {
+        self.reloads.take_count()
     }
 
     pub(crate) fn take_discarded(&mut self) -> Garbage {

@@ -395,6 +395,15 @@ fn entries(
             || ends.ids().nth(few) > Some(to)
             || first.count() >= limit
     })?;
+
+    if depth == usize::MAX
+        && order == Order::Ascending
+        && let Some(found) = db.unloaded_entries(key, &ids, limit)?
+    {
+        let replies = found.iter().map(|((id, _), stored)| entry((*id, stored)));
+        return Ok(Some(replies.collect()));
+    }
+
     let stream = db.read_ends::<Stream>(key, depth)?;
     Ok(stream.map(|stream| {
         order

@@ -234,7 +234,7 @@ impl Db<'_> {
 
     /// A page of the keys that the store has, in these databases and perhaps in others.
     fn stored_names(&self, databases: Databases, from: Token, limit: usize) -> Result<NamesPage> {
-        // The keys of all databases are mixed, so a listing would read everything to find that one is empty.
+        // Database 0 has no index, so a listing would read the keys of all others to find that it is empty.
         if databases == Databases::Current
             && let Some(census) = self.source.store.census()?
             && !census.databases.contains_key(&self.database)
@@ -244,6 +244,7 @@ impl Db<'_> {
 
         let query = NamesQuery {
             from,
+            database: (databases == Databases::Current).then_some(self.database),
             keys_max: limit,
             records_max: limit.saturating_mul(RECORDS_PER_KEY).max(RECORDS_MIN),
             key_records_max: self.source.sizes.large,

@@ -1,4 +1,6 @@
-//! What consumer groups must know about the other regions.
+//! What consumer groups must know about the other regions, and what they must load of their streams.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use sterna_core::state::{load_record, read_record};
@@ -9,7 +11,7 @@ use crate::error::Result;
 use crate::object::Source;
 use crate::types::entry_id::EntryId;
 use crate::types::groups::Name;
-use crate::types::stream::{EntryKey, Stream, position};
+use crate::types::stream::{EntryKey, Stream, places, position};
 
 /// Tells which entries of a stream may still arrive. Anti-entropy brings them in any order.
 pub(crate) struct Arrivals<'a> {
@@ -92,6 +94,60 @@ impl<'a> Db<'a> {
             state: State::load(self.partition, self.source.store)?,
             source: self.source,
         })
+    }
+
+    /// Loads the next `count` entries for a group, and the length of its stream, which it returns.
+    pub(crate) fn load_undelivered(
+        &mut self,
+        key: &Bytes,
+        group: &Bytes,
+        count: usize,
+        arrivals: &Arrivals<'_>,
+    ) -> Result<usize> {
+        let (budget, store) = (self.source.sizes.large, self.source.store);
+        let len = self.len::<Stream>(key)?;
+
+        // A group passes over the regions of early entries, and then needs more of the others.
+        let object = self.object(key, self.need_at_ends::<Stream>(0))?;
+        if !arrivals.are_in_order() || !object.load_undelivered(group, count, budget, store)? {
+            self.read::<Stream>(key)?;
+        }
+        Ok(len)
+    }
+
+    /// Loads the entries at these places. If one is missing, only the whole stream can tell whether it [is deleted](Arrivals::is_deleted).
+    pub(crate) fn load_entries(&mut self, key: &Bytes, places: &[EntryKey]) -> Result<()> {
+        let (budget, store) = (self.source.sizes.large, self.source.store);
+        let object = self.object(key, self.need_at_ends::<Stream>(0))?;
+
+        let mut has_all = places.len() <= budget;
+        for place in places {
+            has_all = has_all && object.load_entry(*place, store)?;
+        }
+
+        if !has_all {
+            self.read::<Stream>(key)?;
+        }
+        Ok(())
+    }
+
+    /// Up to `limit` entries with these ids, without loading them. `None` if the stream is in memory, or they are too many for that.
+    pub(crate) fn unloaded_entries(
+        &mut self,
+        key: &Bytes,
+        ids: &RangeInclusive<EntryId>,
+        limit: usize,
+    ) -> Result<Option<Vec<(EntryKey, Bytes)>>> {
+        let (budget, store) = (self.source.sizes.large, self.source.store);
+        let object = self.object(key, self.need_at_ends::<Stream>(0))?;
+        if !object.is_partial() || !(1..=budget).contains(&limit) {
+            return Ok(None);
+        }
+
+        // No entry has the id zero.
+        let after = *places(ids.start().previous().unwrap_or(EntryId::ZERO)).end();
+        let last = *places(*ids.end()).end();
+        object.entries_after(after, last, limit, store).map(Some)
     }
 
     /// Whether each stream needs [ids of its region](Self::own_id), because `XDEL` and readers cannot tell equal ids apart.

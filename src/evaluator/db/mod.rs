@@ -44,6 +44,7 @@ use crate::types::value::{Kind, Value};
 pub(crate) use all_keys::Databases;
 use blind::Blindness;
 use capacity::Capacity;
+use fields::SweptFields;
 pub(crate) use notifications::{Class, Classes, Notifier};
 use notifications::{Notifications, WrittenKey};
 pub(crate) use watch_checks::WatchVerdict;
@@ -92,7 +93,7 @@ pub(crate) struct Db<'a> {
     edited: BTreeMap<Bytes, Bytes>,
     /// The deletions of expired keys.
     swept: Vec<Write>,
-    swept_fields: Vec<Write>,
+    swept_fields: SweptFields,
     /// The databases of a cache that were flushed. `None` stands for all.
     flushed: Vec<Option<u8>>,
     /// How often a command may have changed or published something.
@@ -158,7 +159,7 @@ impl<'a> Db<'a> {
             touched: Vec::new(),
             edited: BTreeMap::new(),
             swept: Vec::new(),
-            swept_fields: Vec::new(),
+            swept_fields: SweptFields::default(),
             flushed: Vec::new(),
             changes: 0,
             published_bytes: 0,
@@ -642,7 +643,7 @@ impl<'a> Db<'a> {
         let cache = self.take_cache_report();
         let mut writes = std::mem::take(&mut self.swept);
         let swept = writes.iter().map(|write| write.key.clone()).collect();
-        writes.append(&mut self.swept_fields);
+        writes.extend(self.take_swept_fields());
         // Flushes must precede the keys that were created after them.
         let flushes = self.flushed.drain(..).map(|database| Write {
             after: Timestamp::at(self.source.time.now),

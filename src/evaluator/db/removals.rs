@@ -1,7 +1,7 @@
 //! Chooses how a removal of many elements is written: by name, by name in the slices of a job, or as one record, a *trim*.
 //!
-//! After a trim, other regions and the change feed read the rest of the key again. So it is written if that rest is small, or if a
-//! transaction would be refused otherwise.
+//! After a trim, other regions and the change feed read the rest of the key again. So it is written if that rest is small, or no
+//! larger than what is removed, or if a transaction would be refused otherwise.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,7 +18,7 @@ use crate::types::long_names;
 use crate::types::sorted_set::SortedSet;
 use crate::types::value::{Value, element_bytes, removal_bytes};
 
-/// The most memory that may be left of a key after a trim by one record, in bytes. It must fit into a page of the change feed.
+/// A rest that takes up to this much memory, in bytes, is small. It fits into a page of the change feed.
 const TRIM_REST_BYTES_MAX: usize = 4 << 20;
 /// By how much removals may exceed [`EFFECTS_BYTES_MAX`]. The log entry still fits into a message.
 const EXTRA_BYTES_MAX: usize = 3 << 20;
@@ -166,7 +166,8 @@ impl Db<'_> {
         Ok(if is_atomic && set.removal_exceeds(ranks, bytes_left) {
             Some(Motive::Atomicity)
         } else {
-            (is_many && rest() <= TRIM_REST_BYTES_MAX).then_some(Motive::Speed)
+            let is_most = 2 * ranks.len() >= set.len();
+            (is_many && (is_most || rest() <= TRIM_REST_BYTES_MAX)).then_some(Motive::Speed)
         })
     }
 
@@ -185,8 +186,10 @@ impl Db<'_> {
         }
 
         let object = self.object_mut(key, LoadScope::TYPE)?;
-        let rest = object.value().map_or(0, Value::size);
-        Ok((rest <= TRIM_REST_BYTES_MAX && !object.is_partial()).then_some(Motive::Speed))
+        let is_cheap =
+            |rest: &Value| rest.len() <= elements.len() || rest.size() <= TRIM_REST_BYTES_MAX;
+        let is_faster = object.value().is_none_or(is_cheap) && !object.is_partial();
+        Ok(is_faster.then_some(Motive::Speed))
     }
 
     /// Removes members by a trim, and by name those that it misses. If there are too many exceptions, it does nothing and returns false.

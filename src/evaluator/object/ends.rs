@@ -43,38 +43,25 @@ impl Middle {
 }
 
 impl Object {
-    /// Drops all but `kept` members at each end of a whole sorted set. Returns false, and changes nothing, if the object is anything else.
+    /// Drops all but about `kept` elements at each end of a whole sorted set, or of a [stream with groups](super::groups). Returns false,
+    /// and changes nothing, if the object is anything else.
     ///
     /// The store must have all changes of the object.
     pub(crate) fn shrink_to_ends(&mut self, kept: usize) -> bool {
-        let is_plain = !self.is_partial()
-            && self.stale.is_empty()
+        let is_plain = self.stale.is_empty()
             && self.long_names.is_empty()
             && self.keep == Keep::All
             && !self.has_other_type
             && self.early == EarlyElements::Nothing;
-        let Some(Value::SortedSet(set)) = self.value.as_mut().filter(|_| is_plain) else {
-            return false;
-        };
-
-        // A smaller set is read again within one command.
-        if set.len() <= 4 * kept {
+        if !is_plain {
             return false;
         }
-        let dropped = kept..set.len() - kept;
-        let order = set.order();
-        let (Some(after), Some(before)) = (order.get(kept - 1), order.get(dropped.end)) else {
+
+        let unread = self.shrink_sorted_set(kept);
+        let Some(unread) = unread.or_else(|| self.shrink_stream(kept)) else {
             return false;
         };
-
-        let middle = Middle {
-            after: after.clone(),
-            before: before.clone(),
-            len: dropped.len(),
-        };
-        let old = set.rebuild_without(&dropped);
-        self.discarded = Some(Box::new(Value::SortedSet(old)));
-        self.unread = Some(Box::new(UnreadRange::within(middle)));
+        self.unread = Some(Box::new(unread));
 
         // `WATCH` must see no change.
         self.has_changed();
@@ -83,12 +70,41 @@ impl Object {
         true
     }
 
+    fn shrink_sorted_set(&mut self, kept: usize) -> Option<UnreadRange> {
+        let Some(Value::SortedSet(set)) = self.value.as_mut().filter(|_| self.unread.is_none())
+        else {
+            return None;
+        };
+
+        // A smaller set is read again within one command.
+        if set.len() <= 4 * kept {
+            return None;
+        }
+        let dropped = kept..set.len() - kept;
+        let middle = Middle {
+            after: set.order().get(kept - 1)?.clone(),
+            before: set.order().get(dropped.end)?.clone(),
+            len: dropped.len(),
+        };
+
+        let old = set.rebuild_without(&dropped);
+        self.discarded = Some(Box::new(Value::SortedSet(old)));
+        Some(UnreadRange::within(middle))
+    }
+
     /// How often an eviction should pass over this object while nobody uses it.
     ///
     /// Ends take little memory, and save a large load. With this number, unused ones take about a quarter of the cache at most.
     pub(crate) fn chances(&self) -> usize {
-        self.ends()
-            .map_or(0, |(set, middle)| middle.len / set.len() / 4)
+        let dropped = match self.unread.as_deref() {
+            Some(UnreadRange {
+                middle: Some(middle),
+                ..
+            }) => middle.len,
+            Some(unread) if !unread.frontiers.is_empty() => self.unread_elements(),
+            Some(_) | None => 0,
+        };
+        dropped / self.loaded_elements().max(1) / 4
     }
 
     /// The sorted set, if it has been shrunk to its ends.

@@ -34,7 +34,7 @@ impl Object {
     }
 
     /// The same within the range that is not loaded. No command has changed that, so the store is current there.
-    fn unread_entries(
+    pub(super) fn unread_entries(
         &self,
         after: EntryKey,
         last: EntryKey,

@@ -13,11 +13,13 @@ use sterna_core::state::{
 };
 use sterna_core::{Element, KeyspaceId, Order, Read, StoreError};
 
+use super::groups::Frontier;
 use super::{EarlyElements, GROWS_BYTES_MAX, Middle, Object};
 use crate::error::{Error, Result};
 use crate::sizes::Sizes;
 use crate::types::long_names;
-use crate::types::value::Value;
+use crate::types::stream::Stream;
+use crate::types::value::{Kind as _, Value};
 
 /// A key that takes more memory than this, in bytes, cannot be used as a whole.
 const OBJECT_BYTES_MAX: usize = 1 << 30;
@@ -94,14 +96,29 @@ pub(super) struct UnreadRange {
     /// The unread range. Commands change no item or entry in it, so it does not matter if the store lags.
     pub(super) range: ElementRange,
     /// How many elements the value lacks, if the store has counted them.
-    elements: Option<usize>,
+    pub(super) elements: Option<usize>,
     /// The stored names of the members or fields that were read individually. The store may not have their changes yet.
     known: BTreeSet<Bytes>,
     /// For a sorted set that has kept its [ends](super::ends).
     pub(super) middle: Option<Middle>,
+    /// For a stream with [groups](super::groups).
+    pub(super) frontiers: Vec<Frontier>,
 }
 
 impl UnreadRange {
+    pub(super) fn of_stream(
+        range: ElementRange,
+        entries: Option<usize>,
+        frontiers: Vec<Frontier>,
+    ) -> Self {
+        Self {
+            range,
+            elements: entries,
+            frontiers,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn within(middle: Middle) -> Self {
         Self {
             middle: Some(middle),
@@ -119,7 +136,7 @@ impl Object {
         }
     }
 
-    fn loaded_elements(&self) -> usize {
+    pub(crate) fn loaded_elements(&self) -> usize {
         self.value.as_ref().map_or(0, Value::len)
     }
 
@@ -206,7 +223,9 @@ impl Object {
 
     /// Extrapolates from the loaded elements whether the key is too large to grow. Only a full load can confirm that.
     fn seems_too_large(&self, value: &Value) -> bool {
-        let each = value.size() / value.len().max(1);
+        // The groups of a stream are loaded already, and do not grow with its entries.
+        let groups = Stream::of(value).map_or(0, |it| it.groups.size());
+        let each = (value.size() - groups) / value.len().max(1);
         value.size() + each * self.unread_elements() >= GROWS_BYTES_MAX
     }
 
@@ -223,7 +242,7 @@ impl Object {
     }
 
     /// Updates the count of unread elements after a read. `before` is the earlier length of the value.
-    fn count_read(&mut self, before: usize) {
+    pub(super) fn count_read(&mut self, before: usize) {
         let read = self.loaded_elements().saturating_sub(before);
         if let Some(unread) = &mut self.unread {
             unread.elements = unread.elements.and_then(|left| left.checked_sub(read));

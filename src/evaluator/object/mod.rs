@@ -3,6 +3,7 @@
 mod ends;
 mod entries;
 mod fields;
+mod groups;
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use sterna_core::state::{ElementValue, KeyType, STREAM_POSITION_BYTES, group_rec
 use sterna_core::{Element, EntryRun, KeyChange, RegionId};
 
 use super::entry_id::EntryId;
-use super::groups::Groups;
+use super::groups::{Groups, Progress};
 use super::list::InsertId;
 use super::value::{Kind, Value, element_bytes};
 
@@ -266,8 +266,61 @@ impl Stream {
     }
 
     /// The entries after a key.
-    pub(crate) fn after(&self, key: EntryKey) -> impl Iterator<Item = (&EntryKey, &Bytes)> {
+    pub(crate) fn after(
+        &self,
+        key: EntryKey,
+    ) -> impl DoubleEndedIterator<Item = (&EntryKey, &Bytes)> {
         self.entries.range((Bound::Excluded(key), Bound::Unbounded))
+    }
+
+    /// The last entry up to which a group has got all that follow `after`, or else `after` itself.
+    pub(crate) fn last_delivered_in_a_row(&self, progress: &Progress, after: EntryKey) -> EntryKey {
+        let next_of = |(origin, ids): (&RegionId, &BTreeSet<EntryId>)| {
+            let undelivered = (Bound::Excluded(progress.of(*origin)), Bound::Unbounded);
+            let mut places = ids.range(undelivered).map(|id| (*id, *origin));
+            places.find(|place| *place > after)
+        };
+        let next = self.origins.iter().filter_map(next_of).min();
+
+        let end = next.map_or(Bound::Unbounded, Bound::Excluded);
+        let last = self
+            .entries
+            .range((Bound::Included(after), end))
+            .next_back();
+        last.map_or(after, |(place, _)| *place)
+    }
+
+    /// How many entries up to a place a group has yet to get. It counts to `limit` at most.
+    pub(crate) fn count_undelivered(
+        &self,
+        progress: &Progress,
+        upto: EntryKey,
+        limit: usize,
+    ) -> usize {
+        let undelivered = self.origins.keys().flat_map(|&origin| {
+            let ids = self.ids_after(origin, progress.of(origin));
+            ids.take_while(move |id| (*id, origin) <= upto)
+        });
+        undelivered.take(limit).count()
+    }
+
+    /// Keeps only the entries up to `after` and from `before` on in memory. Returns the former ones, which take long to free.
+    pub(crate) fn rebuild_without(&mut self, after: EntryKey, before: EntryKey) -> Self {
+        let old = Self {
+            entries: std::mem::take(&mut self.entries),
+            origins: std::mem::take(&mut self.origins),
+            bytes: std::mem::take(&mut self.bytes),
+            ..Self::default()
+        };
+
+        let ends = old
+            .entries
+            .range(..=after)
+            .chain(old.entries.range(before..));
+        for (place, entry) in ends {
+            self.insert(*place, entry.clone());
+        }
+        old
     }
 
     /// The entry with the highest id.

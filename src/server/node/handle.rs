@@ -389,6 +389,11 @@ impl Handle {
                 store.expired_keys,
             ),
             (
+                "reloaded_keys_total",
+                "Large keys of Redis clients that this node has loaded again, because the cache had no room for them.",
+                store.reloads,
+            ),
+            (
                 "scrub_running",
                 "1 while a scrub is running.",
                 u64::from(scrub.is_running),

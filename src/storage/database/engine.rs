@@ -16,7 +16,7 @@ use sterna_core::ColumnFamily;
 
 use super::buffer::Change;
 use super::engine_snapshot::{EngineSnapshot, of_family};
-use super::gaps::{self, Gaps};
+use super::gaps::Gaps;
 use super::journal;
 use super::name_filter::NameFilter;
 use super::row_cache::RowCache;
@@ -129,8 +129,8 @@ impl Engine {
             if space == ColumnFamily::Records && value.is_some() {
                 newest.names.add(&name);
             }
-            if space == gaps::SPACE && value.is_some() {
-                newest.gaps.note_put(&name);
+            if value.is_some() {
+                newest.gaps.note_put(space, &name);
             }
 
             let keyspace = &of_family(compactors, space).tree.keyspace;

@@ -1,4 +1,4 @@
-//! Lets scans skip long runs of deleted rows, such as the head of a queue in a table. A *gap* is a span without rows.
+//! Lets scans skip long runs of deleted rows, such as the head of a queue in a table, or the removed members of a set. A *gap* is a span without rows.
 //!
 //! A scan that takes long to reach its next row has found a gap, but only in its snapshot: rows may have been put there since. So the
 //! gap is a candidate at first, from which each later put is cut out. What a second slow scan of a new enough snapshot finds empty,
@@ -9,13 +9,12 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use sterna_core::state::is_within_one_key;
 use sterna_core::{ColumnFamily, Order, Span, StoreError, Visit};
 use tokio::time::Instant;
 
 use crate::mutex::lock;
 
-/// The column family with the rows of indexes. Gaps in the others are not tracked.
-pub(super) const SPACE: ColumnFamily = ColumnFamily::Meta;
 /// A gap is worth remembering if a scan needs this long for it: some hundred tombstones. Unit tests remember nearly all gaps.
 const COST_MIN: Duration = Duration::from_micros(if cfg!(test) { 1 } else { 100 });
 /// The most gaps in a set.
@@ -32,6 +31,13 @@ pub(super) struct Gaps {
 struct Shared {
     /// The newest version. It may not be complete yet.
     version: u64,
+    records: Family,
+    meta: Family,
+}
+
+/// The gaps of one column family.
+#[derive(Default)]
+struct Family {
     /// Nothing was put into these after [`Gap::since`].
     candidates: GapSet,
     /// These are empty in all versions from [`Gap::since`] on.
@@ -50,16 +56,28 @@ struct Gap {
     cost: Duration,
 }
 
+impl Shared {
+    /// `None` for the logs, which are read only where they have rows.
+    fn of(&mut self, space: ColumnFamily) -> Option<&mut Family> {
+        match space {
+            ColumnFamily::Records => Some(&mut self.records),
+            ColumnFamily::Meta => Some(&mut self.meta),
+            ColumnFamily::Logs => None,
+        }
+    }
+}
+
 impl Gaps {
-    /// Begins a version. [`Gaps::note_put`] must get all its puts in [`SPACE`] before anybody reads it.
+    /// Begins a version. [`Gaps::note_put`] must get all its puts before anybody reads it.
     pub(super) fn begin_version(&self) {
         lock(&self.shared).version += 1;
     }
 
-    pub(super) fn note_put(&self, name: &[u8]) {
-        let mut shared = lock(&self.shared);
-        shared.candidates.split(name);
-        shared.confirmed.split(name);
+    pub(super) fn note_put(&self, space: ColumnFamily, name: &[u8]) {
+        if let Some(family) = lock(&self.shared).of(space) {
+            family.candidates.split(name);
+            family.confirmed.split(name);
+        }
     }
 
     /// The gaps for a snapshot of the newest version.
@@ -77,17 +95,24 @@ impl Gaps {
         visit: Visit<'_>,
         base: impl Fn(&Span, Visit<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        if space != SPACE {
+        // A scan of many keys waits for the disk all the time, and would take each such wait for a gap.
+        let is_tracked = match space {
+            ColumnFamily::Records => is_within_one_key(span),
+            ColumnFamily::Meta => true,
+            ColumnFamily::Logs => false,
+        };
+        if !is_tracked {
             return base(span, visit);
         }
+
         // What follows the last visited row, and when the search in it began.
         let (mut unvisited, mut began) = (span.clone(), Instant::now());
         let (mut rest, mut flow) = (Some(span.clone()), ControlFlow::Continue(()));
         while let Some(span) = rest.take().filter(|_| flow.is_continue()) {
             let part;
-            (part, rest) = self.split_at_gap(span, order);
+            (part, rest) = self.split_at_gap(space, span, order);
             base(&part, &mut |name, value| {
-                self.learn(began.elapsed(), || match order {
+                self.learn(space, began.elapsed(), || match order {
                     Order::Ascending => unvisited.clone().before(name),
                     Order::Descending => unvisited.clone().after(name),
                 });
@@ -104,15 +129,19 @@ impl Gaps {
             })?;
         }
         if flow.is_continue() {
-            self.learn(began.elapsed(), || unvisited);
+            self.learn(space, began.elapsed(), || unvisited);
         }
         Ok(())
     }
 
     /// The part of a span that a scan reads before the first gap, and what is left beyond that gap.
-    fn split_at_gap(&self, span: Span, order: Order) -> (Span, Option<Span>) {
-        let shared = lock(&self.shared);
-        let mut gaps = order.arrange(shared.confirmed.overlapping(&span));
+    fn split_at_gap(&self, space: ColumnFamily, span: Span, order: Order) -> (Span, Option<Span>) {
+        let mut shared = lock(&self.shared);
+        let Some(family) = shared.of(space) else {
+            return (span, None);
+        };
+
+        let mut gaps = order.arrange(family.confirmed.overlapping(&span));
         let gap = gaps.find(|gap| gap.since <= self.version);
         let Some((from, to)) = gap.and_then(|gap| Some((&gap.span.from, gap.span.to.as_ref()?)))
         else {
@@ -126,19 +155,23 @@ impl Gaps {
     }
 
     /// Notes that a scan took this long to find a span empty.
-    fn learn(&self, cost: Duration, span: impl FnOnce() -> Span) {
+    fn learn(&self, space: ColumnFamily, cost: Duration, span: impl FnOnce() -> Span) {
         let Some(span) = (cost >= COST_MIN).then(span) else {
             return;
         };
-        let shared = &mut *lock(&self.shared);
-        let candidates: Vec<Gap> = shared.candidates.overlapping(&span).cloned().collect();
+        let mut shared = lock(&self.shared);
+        let since = shared.version;
+        let Some(family) = shared.of(space) else {
+            return;
+        };
+
+        let candidates: Vec<Gap> = family.candidates.overlapping(&span).cloned().collect();
         if candidates.is_empty() {
-            let since = shared.version;
-            return shared.candidates.insert(Gap { span, since, cost });
+            return family.candidates.insert(Gap { span, since, cost });
         }
         for candidate in candidates.into_iter().filter(|it| it.since <= self.version) {
-            shared.candidates.0.remove(&candidate.span.from);
-            shared.confirmed.insert(Gap {
+            family.candidates.0.remove(&candidate.span.from);
+            family.confirmed.insert(Gap {
                 span: candidate.span.within(&span),
                 since: self.version,
                 cost: cost.min(candidate.cost),
@@ -204,18 +237,29 @@ mod tests {
     use super::*;
     use crate::tests::seeded_rng;
 
+    const SPACE: ColumnFamily = ColumnFamily::Meta;
+
     /// A snapshot of a store in which each tombstone takes [`COST_MIN`] of simulated time.
     #[derive(Clone, Default)]
     struct Model {
         is_live: BTreeMap<Vec<u8>, bool>,
         gaps: Gaps,
+        has_records: bool,
     }
 
     impl Model {
+        fn space(&self) -> ColumnFamily {
+            if self.has_records {
+                ColumnFamily::Records
+            } else {
+                SPACE
+            }
+        }
+
         fn set(&mut self, name: &[u8], is_live: bool) {
             self.gaps.begin_version();
             if is_live {
-                self.gaps.note_put(name);
+                self.gaps.note_put(self.space(), name);
             }
             self.is_live.insert(name.to_vec(), is_live);
             self.gaps = self.gaps.newest();
@@ -237,17 +281,19 @@ mod tests {
                     ControlFlow::Break(())
                 }
             };
-            let scanned = self.gaps.scan((SPACE, span, order), visit, |span, visit| {
-                for (name, is_live) in self.rows(span, order) {
-                    if !is_live {
-                        tombstones.update(|count| count + 1);
-                        tokio::time::advance(COST_MIN).now_or_never();
-                    } else if visit(name, &Bytes::new()).is_break() {
-                        break;
+            let scanned = self
+                .gaps
+                .scan((self.space(), span, order), visit, |span, visit| {
+                    for (name, is_live) in self.rows(span, order) {
+                        if !is_live {
+                            tombstones.update(|count| count + 1);
+                            tokio::time::advance(COST_MIN).now_or_never();
+                        } else if visit(name, &Bytes::new()).is_break() {
+                            break;
+                        }
                     }
-                }
-                Ok(())
-            });
+                    Ok(())
+                });
             scanned.unwrap();
             let live = self.rows(span, order).filter(|(_, is_live)| **is_live);
             let wanted: Vec<_> = live.map(|(name, _)| name.clone()).take(limit).collect();
@@ -287,6 +333,25 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_page_of_a_set_skips_its_removed_members_but_finds_one_that_returns() {
+        let members = [&[9; 12][..], b"key\0\x01\x07"].concat();
+        let name = |member: u32| [&members[..], &member.to_be_bytes()].concat();
+        let mut store = Model {
+            has_records: true,
+            ..Model::default()
+        };
+        for member in 0..510 {
+            store.set(&name(member), member >= 500);
+        }
+
+        let page = |store: &Model| store.scan(&Span::prefix(&members), Order::Ascending, 10);
+        assert_eq!([(); 3].map(|()| page(&store)), [500, 500, 0]);
+
+        store.set(&name(250), true);
+        assert_eq!(page(&store), 0);
     }
 
     #[test]

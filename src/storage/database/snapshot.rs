@@ -9,7 +9,7 @@ use sterna_core::{ColumnFamily, Order, Pinned, Read, Span, StoreError, Visit, ov
 
 use super::buffer::{Busy, WriteBuffer};
 use super::engine_snapshot::EngineSnapshot;
-use super::gaps::{self, Gaps};
+use super::gaps::Gaps;
 use super::staged::Batch;
 use crate::mutex::lock;
 
@@ -144,11 +144,12 @@ impl SnapshotPublisher {
             .map_or(0, |batch| *batch);
         last.gaps.begin_version();
         for changes in parts {
-            for (name, value) in changes.get(&gaps::SPACE).into_iter().flatten() {
-                if value.is_some() {
-                    last.gaps.note_put(&name.1);
+            for (space, rows) in &changes {
+                for (name, _) in rows.iter().filter(|(_, value)| value.is_some()) {
+                    last.gaps.note_put(*space, &name.1);
                 }
             }
+
             let rows = changes.values().map(|rows| rows.len() as u64).sum();
             last.accesses.rows_written.fetch_add(rows, Relaxed);
             last.active.write(batch, changes, oldest_read);
@@ -198,11 +199,12 @@ mod tests {
     use sterna_core::{Memory, Store as _};
 
     use super::*;
-    use crate::database::gaps::SPACE;
     use crate::database::short_read::{Caching, InMemory};
     use crate::database::staged::OrderedName;
     use crate::disk::Tail;
     use crate::tests::{new_engine, seeded_rng};
+
+    const SPACE: ColumnFamily = ColumnFamily::Meta;
 
     /// Names that differ early or late, or only in how many zeros they end with.
     fn name(rng: &mut fastrand::Rng) -> Vec<u8> {

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use sterna_core::evaluation::{EvalRound, Evaluate as _};
 use sterna_core::node::Input;
-use sterna_core::{KeyspaceKind, PartitionId, StoreError, Time};
+use sterna_core::{Duration, KeyspaceKind, PartitionId, StoreError, Time};
 use sterna_evaluator::{Evaluator, Garbage, Sizes};
 use tokio::time::Instant;
 
@@ -61,6 +61,7 @@ impl Evaluators {
                 tables: sterna_tables::Evaluator::default(),
                 budget: Arc::clone(&budget),
                 counted_bytes: 0,
+                reloads: RecentReloads::default(),
                 shared: Arc::clone(shared),
             };
             shared.threads.start(thread, queue)?;
@@ -163,6 +164,7 @@ struct EvaluatorThread {
     budget: Arc<CacheBudget>,
     /// This thread's part of [`CacheBudget::used`].
     counted_bytes: usize,
+    reloads: RecentReloads,
     shared: Arc<StoreState>,
 }
 
@@ -217,11 +219,42 @@ impl EvaluatorThread {
         counters.expired_keys.fetch_add(expired, Relaxed);
         counters.rounds.fetch_add(1, Relaxed);
 
+        let reloads = evaluator.take_reloads(partition);
+        counters.reloads.fetch_add(reloads, Relaxed);
+        if reloads > 0 && self.reloads.are_alarming(reloads, Instant::now()) {
+            tracing::warn!(
+                "large Redis keys do not fit into the cache together, so commands that need all of a key keep loading it again: raise \
+                 `--cache-mib`, or use smaller keys"
+            );
+        }
+
         cold.defer(&mut outcome);
         self.shared
             .send(Input::Evaluated(number, partition, outcome));
         cold.prefetch(&self.shared);
         Ok(())
+    }
+}
+
+/// Counts the reloads of large keys, for one warning in each period that has many.
+#[derive(Default)]
+struct RecentReloads {
+    since: Option<Instant>,
+    count: u64,
+}
+
+impl RecentReloads {
+    const PERIOD: Duration = Duration::from_mins(10);
+    const ALARMING: u64 = 100;
+
+    fn are_alarming(&mut self, more: u64, now: Instant) -> bool {
+        if self.since.is_none_or(|since| now - since >= Self::PERIOD) {
+            (self.since, self.count) = (Some(now), 0);
+        }
+
+        let was_alarming = self.count >= Self::ALARMING;
+        self.count += more;
+        !was_alarming && self.count >= Self::ALARMING
     }
 }
 
@@ -247,6 +280,20 @@ fn script_clock() -> Time {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_reloads_are_alarming_once_in_a_period() {
+        let mut reloads = RecentReloads::default();
+        let start = Instant::now();
+
+        assert!(!reloads.are_alarming(99, start));
+        assert!(reloads.are_alarming(1, start));
+        assert!(!reloads.are_alarming(500, start));
+
+        let later = start + RecentReloads::PERIOD;
+        assert!(!reloads.are_alarming(99, later));
+        assert!(reloads.are_alarming(1, later));
+    }
 
     #[test]
     fn keyspaces_share_threads_only_when_all_lanes_are_taken() {

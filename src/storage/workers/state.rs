@@ -44,6 +44,7 @@ pub(super) struct Counters {
     pub(super) memory_queries: AtomicU64,
     pub(super) rounds: AtomicU64,
     pub(super) expired_keys: AtomicU64,
+    pub(super) reloads: AtomicU64,
     /// Tasks that have waited for their rows.
     pub(super) deferred_tasks: AtomicU64,
     pub(super) running_wipes: AtomicU64,

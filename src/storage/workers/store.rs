@@ -70,6 +70,8 @@ pub struct StoreStats {
     pub rows_written: u64,
     /// Expired keys of Redis clients that were deleted.
     pub expired_keys: u64,
+    /// Large Redis keys that were loaded again after their eviction.
+    pub reloads: u64,
     /// The size of the database's tables, plus the uncompressed size of the rows that are in no table yet.
     pub bytes: u64,
     /// What due compactions still have to read.
@@ -257,6 +259,16 @@ impl Store {
             queries = self.shared.answer_in_pool(queries);
         }
 
+        // The batches of one beat share a hand-off. Each keyspace has its own, so none waits for the large values of another.
+        let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for batch in queries.extract_if(.., |(_, _, query)| query.reads_changes()) {
+            let (_, partition, _) = batch;
+            batches.entry(partition.keyspace).or_default().push(batch);
+        }
+        for group in batches.into_values() {
+            self.readers.send(ReadRequest::Queries(group));
+        }
+
         while !queries.is_empty() {
             let next = queries.iter().take(SHORT_QUERIES_MAX);
             let short = next.take_while(|(_, _, query)| query.is_short()).count();
@@ -332,6 +344,7 @@ impl Store {
             memory_queries: counters.memory_queries.load(Relaxed),
             rounds: counters.rounds.load(Relaxed),
             expired_keys: counters.expired_keys.load(Relaxed),
+            reloads: counters.reloads.load(Relaxed),
             lookups: snapshot.accesses.lookups.load(Relaxed),
             scans: snapshot.accesses.scans.load(Relaxed),
             rows_written: snapshot.accesses.rows_written.load(Relaxed),

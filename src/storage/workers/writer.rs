@@ -27,7 +27,7 @@ const CHECKPOINT_AFTER: Duration = Duration::from_secs(3);
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(5);
 /// A checkpoint that has run for longer slows the writes.
 const CHECKPOINT_SLOW: Duration = Duration::from_secs(1);
-/// Records in one step of the conversion to head rows. A record counts once more for each KiB.
+/// Records in one step of the conversion of older data. A record counts once more for each KiB.
 const CONVERTED_RECORDS: usize = 1_024;
 /// After a step, the conversion pauses for this multiple of its time.
 const CONVERSION_PAUSE: u32 = 3;
@@ -75,7 +75,7 @@ pub(super) struct WriterThread {
     pub(super) checkpoint_began: Instant,
     /// Keeps the write buffer from filling before a slow checkpoint has ended.
     pub(super) buffer_throttle: Throttle,
-    /// The earliest time for the next step of the conversion to head rows.
+    /// The earliest time for the next step of the conversion of older data.
     pub(super) convert_at: Instant,
     pub(super) waiters: Waiters,
     pub(super) wiper: Queue<ReplicaWipe>,
@@ -195,7 +195,7 @@ impl WriterThread {
         paced_time(bytes, room, self.checkpoint_began.elapsed())
     }
 
-    /// Converts the next records to head rows, if that is due.
+    /// Converts or indexes the next records of an earlier release, if that is due.
     fn convert(&mut self) -> Result<(), Error> {
         if !self.applier.is_converting() || Instant::now() < self.convert_at {
             return Ok(());
@@ -212,7 +212,9 @@ impl WriterThread {
         self.checkpoint_if_full();
         self.convert_at = Instant::now() + began.elapsed() * CONVERSION_PAUSE;
         if !self.applier.is_converting() {
-            tracing::info!("all Redis keys of this node have head rows");
+            tracing::info!(
+                "the data of this node is converted, and all its Redis keys have head rows"
+            );
         }
         Ok(())
     }

@@ -378,7 +378,7 @@ impl Applier {
         !self.converting.is_empty()
     }
 
-    /// Converts about this many plain rows, which an earlier release has written, to head rows. The caller commits them.
+    /// Goes on with [`StateMachine::convert`] for about this many records of an earlier release. The caller commits the rows.
     pub fn convert(&mut self, records: usize, store: &mut impl Store) -> Result<(), StoreError> {
         if let Some(partition) = self.converting.pop_first()
             && let Some(machine) = self.machines.get_mut(&partition)

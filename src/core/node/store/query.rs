@@ -67,6 +67,11 @@ impl Query {
         matches!(what, ReadWhat::Value | ReadWhat::Counter)
     }
 
+    /// Whether it reads a batch of a change log. The links ask for little more than they can send, so many such queries are small ones.
+    pub fn reads_changes(&self) -> bool {
+        matches!(self, Self::Stream(StreamQuery::Changes(_)))
+    }
+
     /// The items that it reads by their keys.
     pub fn named_items(&self) -> Vec<crate::RecordKey> {
         if let Self::Client(_, Operation::TableRead(_, read), _) = self
@@ -165,7 +170,7 @@ fn client(
 
     let time = KeyTime::at(now, &state);
     let data = match operation {
-        Operation::Read { key, what } => read(keyspace, &key, what, now, store)?,
+        Operation::Read { key, what } => read(partition, keyspace, &key, what, now, store)?,
         Operation::List { query, .. } => {
             Data::List(state::list(partition, partitions, &query, now, store)?)
         }
@@ -236,6 +241,7 @@ fn client(
 }
 
 fn read(
+    partition: PartitionId,
     keyspace: KeyspaceId,
     key: &Bytes,
     what: ReadWhat,
@@ -273,7 +279,7 @@ fn read(
             state::counter(keyspace, key, Element::FieldCounter(name), store)?,
         ),
         ReadWhat::Size(collection) => {
-            Data::Size(state::size(keyspace, key, collection, now, store)?)
+            Data::Size(state::size(partition, key, collection, now, store)?)
         }
     })
 }

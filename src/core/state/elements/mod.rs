@@ -105,7 +105,7 @@ impl<'a> Elements<'a> {
             };
             if self
                 .data
-                .replace_stored(&key, row, Some(&record), now, store)
+                .replace_stored(&key, row, Some(&record), now, store)?
             {
                 change.changed_keys.push(key);
             }

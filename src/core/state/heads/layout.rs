@@ -15,7 +15,7 @@ use crate::{KeyspaceKind, PartitionId};
 
 use super::head::{Head, end_of, head_name, key_of_head};
 
-/// The records of a partition that have heads. The others have plain rows.
+/// The records of a partition that have heads, while the others have plain rows; or those that its index of keys covers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::state) enum Converted {
     Nothing,
@@ -35,7 +35,7 @@ impl Converted {
         Ok(load(rows, Meta, &names::heads(partition))?.unwrap_or(Self::Nothing))
     }
 
-    pub(super) fn contains(&self, name: &[u8]) -> bool {
+    pub(in crate::state) fn contains(&self, name: &[u8]) -> bool {
         match self {
             Self::Nothing => false,
             Self::Before(end) => *name < **end,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::model::element::{EXPIRY, split_stored};
 use crate::model::store::ColumnFamily::{Meta, Records};
 use crate::model::store::{ColumnFamily, Order, Read, Span, Store, StoreError, Visit, save};
+use crate::state::key_index::{self, Kind};
 use crate::state::load_record;
 use crate::state::merge::partition_span;
 use crate::state::names;
@@ -29,12 +30,14 @@ const HEAD_BYTES_PER_REMOVAL: usize = 8;
 /// The store of a state machine. It never [skips tombstones](Read::scan_live), so that all replicas read the same.
 ///
 /// A head is written when another key is changed, and by [`RecordWriter::finish`].
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(in crate::state) struct RecordWriter<'a> {
     partition: PartitionId,
     rows: &'a mut dyn Store,
     layout: RowLayout,
     head_bytes_max: usize,
     has_summaries: bool,
+    has_key_index: bool,
     /// Whether [`RowLayout::edited`] differs from its row.
     is_dirty: bool,
     /// The census, if it has changed.
@@ -56,6 +59,7 @@ impl<'a> RecordWriter<'a> {
             layout: RowLayout::new(converted),
             head_bytes_max,
             has_summaries: false,
+            has_key_index: false,
             is_dirty: false,
             census: None,
             outcome: Ok(()),
@@ -66,6 +70,14 @@ impl<'a> RecordWriter<'a> {
     pub(in crate::state) fn with_summaries(self, has_summaries: bool) -> Self {
         Self {
             has_summaries,
+            ..self
+        }
+    }
+
+    /// Says whether the replica keeps an [index of keys](key_index), which then follows their presence.
+    pub(in crate::state) fn with_key_index(self, has_key_index: bool) -> Self {
+        Self {
+            has_key_index,
             ..self
         }
     }
@@ -236,7 +248,7 @@ impl<'a> RecordWriter<'a> {
         Ok(Some(edited))
     }
 
-    /// Updates the presence of a key, and the census.
+    /// Updates the presence of a key, the census and the index of keys.
     fn count_key(&mut self, head: &mut Rc<Head>) -> Result<(), StoreError> {
         let presence = match Presence::of_plain(head) {
             Some(presence) => presence,
@@ -251,7 +263,21 @@ impl<'a> RecordWriter<'a> {
                 Some(census) => census,
                 None => self.census.insert(Census::load(self.partition, self.rows)?),
             };
-            census.replace(&head.client_key(), head.presence, presence);
+            let key = head.client_key();
+            census.replace(&key, head.presence, presence);
+
+            if self.has_key_index
+                && let Some(kind) = Kind::of_redis_key(&key)
+            {
+                let change = [head.presence, presence];
+                key_index::on_presence_changed(
+                    self.partition,
+                    (kind, &head.key),
+                    change,
+                    self.rows,
+                );
+            }
+
             Rc::make_mut(head).presence = presence;
             self.is_dirty = true;
         }

@@ -9,14 +9,15 @@ use sterna_consensus::Position;
 use crate::model::digest::{DIGEST_LEAVES, Tree};
 use crate::model::store::{ColumnFamily, Store, StoreError, load, save};
 use crate::state::migrate::Rule;
-use crate::{PartitionId, Read, Wall};
+use crate::{Feature, KeyspaceKind, PartitionId, Read, Wall};
 
 use super::garbage::Garbage;
 use super::growth::Journal;
+use super::heads::Converted;
 use super::tables::TablesState;
 use super::{
     CacheState, LiveSize, SWEEP_BUDGET, ScanProgress, ScannedSlices, Staging, State, check_version,
-    load_digest, names,
+    key_index, load_digest, names,
 };
 
 pub(super) use overwrite::large_value_of;
@@ -40,6 +41,8 @@ pub(super) struct PartitionData {
     /// The most counters of a Redis key that its deletion resets at once.
     resets_max: usize,
     has_summaries: bool,
+    /// The records that the [index of keys](key_index) covers.
+    indexed: Converted,
 }
 
 impl PartitionData {
@@ -67,6 +70,7 @@ impl PartitionData {
             journal: Journal::load(partition, store)?,
             resets_max: SWEEP_BUDGET,
             has_summaries: has_summaries.unwrap_or(false),
+            indexed: key_index::progress(partition, store)?,
         })
     }
 
@@ -113,6 +117,27 @@ impl PartitionData {
 
     pub(super) fn staging_mut(&mut self) -> &mut Staging {
         &mut self.state.staging
+    }
+
+    /// Whether this replica keeps an [index of keys](key_index), which may be incomplete.
+    pub(super) fn has_key_index(&self) -> bool {
+        self.partition.kind() != KeyspaceKind::Tables
+            && Feature::KeyIndex.is_in(self.state.cluster_version)
+    }
+
+    pub(super) fn is_indexing_keys(&self) -> bool {
+        self.has_key_index() && self.indexed != Converted::All
+    }
+
+    /// Indexes about so many further records.
+    pub(super) fn index_keys(
+        &mut self,
+        records: usize,
+        rows: &mut impl Store,
+    ) -> Result<(), StoreError> {
+        let place = (self.partition, self.partitions);
+        self.indexed = key_index::build(place, &self.indexed, records, rows)?;
+        Ok(())
     }
 
     pub(super) fn has_cache_state(&self) -> bool {

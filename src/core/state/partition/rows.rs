@@ -12,7 +12,7 @@ use crate::state::live::{live_bytes, stored_live_bytes};
 use crate::state::redis::arrivals::forget_if_replaced;
 use crate::state::redis::fields::index::index_field_deadlines;
 use crate::state::tables::Tables;
-use crate::state::{LiveSize, hash, load_record, names};
+use crate::state::{LiveSize, hash, key_index, load_record, names};
 use crate::{Element, KeyspaceKind, Read, RecordKey, Token, Wall};
 
 use super::PartitionData;
@@ -55,14 +55,14 @@ impl PartitionData {
             before,
             after,
         };
-        let has_changed = self.replace_stored(key, row, record, written, store);
+        let has_changed = self.replace_stored(key, row, record, written, store)?;
         if let Some(before) = derived_from.filter(|_| has_changed) {
             Tables::new(self).derive(key, before.as_ref(), record, store)?;
         }
         Ok(has_changed)
     }
 
-    /// Like [`Self::replace`], with the stored forms already at hand. It derives no rows.
+    /// Like [`Self::replace`], with the stored forms already at hand. It derives no rows of tables.
     pub(in crate::state) fn replace_stored(
         &mut self,
         key: &RecordKey,
@@ -70,10 +70,15 @@ impl PartitionData {
         record: Option<&Record>,
         written: Wall,
         store: &mut impl Store,
-    ) -> bool {
+    ) -> Result<bool, StoreError> {
         let (name, before, after) = (row.name, row.before, row.after);
         if before == after {
-            return false;
+            return Ok(false);
+        }
+
+        if self.indexed.contains(&name) {
+            let (place, before) = ((&key.element, &name[..]), before.as_deref());
+            key_index::on_record_replaced(self.partition, place, before, record, store)?;
         }
 
         let leaf = Token::of(&key.key).leaf_index(self.partitions, DIGEST_LEAVES);
@@ -121,7 +126,7 @@ impl PartitionData {
         self.journal
             .add(self.partition, || RowKey::Record(key.clone()), store);
         store.set(ColumnFamily::Records, name, after);
-        true
+        Ok(true)
     }
 
     pub(in crate::state) fn sums(

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use sterna_core::evaluation::Reply;
 
 use super::lag::integer;
-use super::{DeliverySize, consumer_name, count_consumers, emit_consumer_change, existing};
+use super::{
+    DeliverySize, consumer_name, count_consumers, emit_consumer_change, existing, load_pending,
+};
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{entry, first_id};
 use crate::db::Db;
@@ -144,8 +146,16 @@ pub(super) fn xclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Re
     let rest = arguments.rest();
     let ids: Vec<EntryId> = (rest.iter().map_while(|id| EntryId::parse(id, 0).ok())).collect();
     let last = claim.read_options(Arguments::new(rest.get(ids.len()..).unwrap_or_default()))?;
+
+    if claim.is_forced {
+        db.read::<Stream>(key)?;
+    }
+    for id in &ids {
+        load_pending(db, (key, name), *id..=*id, None, usize::MAX)?;
+    }
+
     let consumers = count_consumers(db, key, name)?;
-    let stream = db.write::<Stream>(key)?;
+    let stream = db.write_ends::<Stream>(key, 0)?;
     if last > before.last {
         let passed = Progress {
             last,
@@ -198,6 +208,14 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         }
     }
     let attempts = limit.saturating_mul(ATTEMPTS_FACTOR);
+    load_pending(
+        db,
+        (key, name),
+        from..=EntryId::MAX,
+        None,
+        attempts.saturating_add(1),
+    )?;
+
     let (stream, group) = existing(db, key, name)?;
     // Entries that may not have arrived yet must not use up the attempts.
     let mut places = Vec::new();
@@ -210,7 +228,7 @@ pub(super) fn xautoclaim(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Resul
         }
     }
     let consumers = count_consumers(db, key, name)?;
-    let (stream, mut next) = (db.write::<Stream>(key)?, EntryId::ZERO);
+    let (stream, mut next) = (db.write_ends::<Stream>(key, 0)?, EntryId::ZERO);
     for (attempt, place) in places.into_iter().enumerate() {
         let is_full =
             claim.claimed.len() + claim.deleted.len() == limit || !claim.delivered.has_capacity();

@@ -23,12 +23,18 @@ pub(super) fn xinfo(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Rep
     // Some clients of RESP2, such as go-redis 8, refuse a reply with more items than they know.
     let has_activity = db.protocol >= 3;
 
-    let stream = db.read::<Stream>(key)?.ok_or(Error::NO_SUCH_KEY)?;
+    // The lag of a group depends on all entries.
+    let is_about_consumers = subcommand.eq_ignore_ascii_case(b"consumers");
+    let depth = if is_about_consumers { 0 } else { usize::MAX };
+    let stream = db
+        .read_ends::<Stream>(key, depth)?
+        .ok_or(Error::NO_SUCH_KEY)?;
+
     if subcommand.eq_ignore_ascii_case(b"groups") {
         let (groups, lags) = (stream.groups.iter(), Lags::of(stream));
         return Ok(maps(groups.map(|(name, it)| group(&lags, name, it))));
     }
-    if subcommand.eq_ignore_ascii_case(b"consumers") {
+    if is_about_consumers {
         let name = arguments.next()?;
         let group = stream.groups.get(name).ok_or_else(|| no_group(key, name))?;
         return Ok(maps(group.consumers().into_iter().map(|(name, seen)| {

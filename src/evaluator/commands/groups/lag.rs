@@ -25,7 +25,7 @@ impl<'a> Lags<'a> {
 
     /// `entries-read` and `lag`, as far as they are known.
     pub(super) fn read_and_lag(&self, progress: &Progress) -> (Option<i64>, Option<i64>) {
-        let (stream, counts) = (self.stream, Counts::of(self.stream));
+        let (stream, counts) = (self.stream, Counts::of(self.stream, self.stream.len()));
         let mut origins =
             (stream.origins().map(|(origin, _)| origin)).chain(progress.origins.keys().copied());
         let first = origins.next();
@@ -72,12 +72,13 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub(super) fn of(stream: &Stream) -> Self {
+    /// The stream may lack its middle, so `len` is the number of all its entries.
+    pub(super) fn of(stream: &Stream, len: usize) -> Self {
         let history = stream.history();
         let first = stream.range(EntryId::ZERO, EntryId::MAX).next();
         Self {
             added: integer(history.added),
-            len: integer(stream.len()),
+            len: integer(len),
             first: first.map_or(EntryId::ZERO, |(id, _)| id),
             last: history.last,
             deleted: history.deleted,

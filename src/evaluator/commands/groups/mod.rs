@@ -8,12 +8,14 @@ mod pending;
 mod read;
 
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 use super::{Blocks, Command, Keys};
 use crate::db::{Class, Db};
 use crate::error::{Error, Result};
+use crate::types::entry_id::EntryId;
 use crate::types::groups::{Group, check_name};
 use crate::types::stream::Stream;
 
@@ -30,19 +32,33 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::read("xinfo", -2, Keys::SECOND, info::xinfo),
 ];
 
-/// A stream and one of its groups, if both exist.
+/// A stream and one of its groups, if both exist. The stream may lack entries that the command has not loaded.
 fn find<'a>(
     db: &'a mut Db<'_>,
     key: &Bytes,
     name: &Bytes,
 ) -> Result<Option<(&'a Stream, &'a Group)>> {
-    let stream = db.read::<Stream>(key)?;
+    let stream = db.read_ends::<Stream>(key, 0)?;
     Ok(stream.and_then(|stream| Some((stream, stream.groups.get(name)?))))
 }
 
 /// A stream and one of its groups, or the error `NOGROUP`.
 fn existing<'a>(db: &'a mut Db<'_>, key: &Bytes, name: &Bytes) -> Result<(&'a Stream, &'a Group)> {
     find(db, key, name)?.ok_or_else(|| no_key_or_group(key, name, ""))
+}
+
+/// Loads up to `count` pending entries with these ids: those of one consumer, or all.
+fn load_pending(
+    db: &mut Db<'_>,
+    (key, name): (&Bytes, &Bytes),
+    ids: RangeInclusive<EntryId>,
+    consumer: Option<&Bytes>,
+    count: usize,
+) -> Result<()> {
+    let (_, group) = existing(db, key, name)?;
+    let pending = group.pending_in(ids, consumer).take(count);
+    let places = Vec::from_iter(pending.map(|(place, _)| place));
+    db.load_entries(key, &places)
 }
 
 /// The number of consumers in a group, for [`emit_consumer_change`]. 0 while stream events are off.

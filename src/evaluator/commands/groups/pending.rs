@@ -21,7 +21,7 @@ pub(super) fn xack(db: &mut Db<'_>, mut arguments: Arguments<'_>) -> Result<Repl
     }
     let ids = arguments.rest().iter().map(|id| EntryId::parse(id, 0));
     let ids: Vec<EntryId> = ids.collect::<Result<_>>()?;
-    let (groups, mut count) = (&mut db.write::<Stream>(key)?.groups, 0);
+    let (groups, mut count) = (&mut db.write_ends::<Stream>(key, 0)?.groups, 0);
     for id in ids {
         if let Some(group) = groups.get(name)
             && let Some(first) = first_pending(group, id)

@@ -8,7 +8,7 @@ use sterna_core::evaluation::{Reply, Wanted};
 use super::lag::Counts;
 use super::{
     DeliverySize, consumer_name, count_consumers, emit_consumer_change, existing, find,
-    no_key_or_group,
+    load_pending, no_key_or_group,
 };
 use crate::commands::arguments::Arguments;
 use crate::commands::streams::{by_stream, check_timeout, count, entry, keys_and_ids};
@@ -101,8 +101,10 @@ impl Reader<'_> {
     /// Delivers entries that are new to the group. If there are none, it changes nothing, because a change would wake other readers.
     fn read_new(&mut self, db: &mut Db<'_>, key: &Bytes) -> Result<Vec<Reply>> {
         let (arrivals, now, region) = (db.arrivals(key)?, db.now, db.region);
+        let len = db.load_undelivered(key, self.group, self.limit, &arrivals)?;
+
         let (stream, group) = existing(db, key, self.group)?;
-        let (before, counts) = (group.progress(), Counts::of(stream));
+        let (before, counts) = (group.progress(), Counts::of(stream, len));
         let mut delivered = Progress {
             last: before.last,
             read: before.read,
@@ -137,7 +139,7 @@ impl Reader<'_> {
             return Ok(replies);
         }
         let generation = group.generation();
-        let groups = &mut db.write::<Stream>(key)?.groups;
+        let groups = &mut db.write_ends::<Stream>(key, 0)?.groups;
         groups.advance(self.group, region, &delivered);
         groups.put(self.group, Record::Consumer(self.consumer.clone(), now));
         for place in places {
@@ -152,10 +154,19 @@ impl Reader<'_> {
     /// Delivers the consumer's pending entries from an id on.
     fn read_again(&mut self, db: &mut Db<'_>, key: &Bytes, from: EntryId) -> Result<Vec<Reply>> {
         let (arrivals, now) = (db.arrivals(key)?, db.now);
+        let ids = from..=EntryId::MAX;
+        load_pending(
+            db,
+            (key, self.group),
+            ids.clone(),
+            Some(&self.consumer),
+            self.limit,
+        )?;
+
         let (stream, group) = existing(db, key, self.group)?;
         let mut records = vec![Record::Consumer(self.consumer.clone(), now)];
         let mut replies = Vec::new();
-        for (place, pending) in group.pending_in(from..=EntryId::MAX, Some(&self.consumer)) {
+        for (place, pending) in group.pending_in(ids, Some(&self.consumer)) {
             // An empty reply would say that nothing is pending.
             if replies.len() == self.limit || !replies.is_empty() && !self.delivered.has_capacity()
             {
@@ -180,7 +191,7 @@ impl Reader<'_> {
         }
 
         db.needs_space = !group.has_consumer(&self.consumer);
-        let groups = &mut db.write::<Stream>(key)?.groups;
+        let groups = &mut db.write_ends::<Stream>(key, 0)?.groups;
         for record in records {
             groups.put(self.group, record);
         }

@@ -170,6 +170,15 @@ fn the_sweep_keeps_up_with_commands_of_many_fields() {
 }
 
 #[test]
+fn fields_that_expire_together_are_swept_by_one_write() {
+    let mut region = region_with(&set_many("k", 1));
+
+    region.evaluate(NOW + SECOND, Vec::new(), true);
+    assert_eq!(region.logged_writes, 1);
+    assert!(region.logged_bytes > 1_000, "{}", region.logged_bytes);
+}
+
+#[test]
 fn a_hash_is_loaded_anew_when_many_fields_expire_at_once() {
     let mut region = region_with(&format!("{}|HSET k kept y", set_many("k", 1)));
     region.reads.take();

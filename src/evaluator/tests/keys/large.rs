@@ -230,10 +230,10 @@ fn only_a_change_makes_a_watch_fail() {
 fn large_removals_are_written_in_slices_while_their_key_is_locked() {
     let mut region = large_keys_in_cache();
     // Too much of the list stays for a trim by one record.
-    fill(&mut region, "RPUSH l", &"x".repeat(50_000), 100);
-    for (trim, count) in [
-        ("LTRIM l -100 -1", "LLEN l"),
-        ("ZREMRANGEBYSCORE z 100 +inf", "ZCARD z"),
+    fill(&mut region, "RPUSH l", &"x".repeat(250), ELEMENTS + 1);
+    for (trim, count, left) in [
+        ("LTRIM l 20000 -1", "LLEN l", "20001"),
+        ("ZREMRANGEBYSCORE z 100 +inf", "ZCARD z", "100"),
     ] {
         let mut evaluation = region.evaluate(NOW, vec![batch(0, trim)], false);
         assert!(matches!(evaluation.results[..], [Evaluated::Removing(_)]));
@@ -248,7 +248,7 @@ fn large_removals_are_written_in_slices_while_their_key_is_locked() {
             slices += 1;
         }
         assert_eq!(slices, 10);
-        assert_eq!(region.copy().run(NOW, count), "100");
+        assert_eq!(region.copy().run(NOW, count), left);
     }
 }
 

@@ -8,6 +8,7 @@ mod contention;
 mod costs;
 mod counting;
 mod edits;
+mod evicted_streams;
 mod eviction;
 mod field_deadlines;
 mod flush_log;

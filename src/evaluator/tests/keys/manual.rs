@@ -129,11 +129,11 @@ fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
         let pairs: String = (0..count).map(|n| format!(" {name}{n} v")).collect();
         region.evaluate(now, vec![batch(database, &format!("MSET{pairs}"))], false);
     };
-    set(&mut a, 0, "kept", 11_000);
-    set(&mut a, 1, "old", 1_000);
+    set(&mut a, 1, "kept", 11_000);
+    set(&mut a, 0, "old", 1_000);
     let flush = CommandBatch {
         may_wait: true,
-        ..batch(1, "FLUSHDB")
+        ..batch(0, "FLUSHDB")
     };
     let mut pages = 1;
     while matches!(
@@ -142,10 +142,10 @@ fn a_flush_ends_beside_a_large_database_and_misses_nothing_written_meanwhile() {
     ) {
         pages += 1;
         assert!(pages <= 3);
-        set(&mut a, 1, "here", 20);
-        set(&mut b, 1, "there", 20);
+        set(&mut a, 0, "here", 20);
+        set(&mut b, 0, "there", 20);
         a.merge(&b);
     }
-    assert_eq!(a.finish(now, &batch(1, "DBSIZE")), ":0\r\n");
-    assert_eq!((pages, a.run(now, "DBSIZE").as_str()), (3, "11000"));
+    assert_eq!(a.finish(now, &batch(1, "DBSIZE")), ":11000\r\n");
+    assert_eq!((pages, a.run(now, "DBSIZE").as_str()), (3, "0"));
 }

@@ -97,6 +97,7 @@ impl<'a> Reader<'a> {
     fn names(&self, time: KeyTime) -> NamesPage {
         let query = NamesQuery {
             from: Token(0),
+            database: None,
             keys_max: 1_000,
             records_max: 10_000,
             key_records_max: 100,

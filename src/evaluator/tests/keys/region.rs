@@ -67,6 +67,8 @@ pub(crate) struct Region {
     pub(crate) applied_reads: usize,
     /// The encoded size of the last round's writes.
     pub(crate) logged_bytes: usize,
+    /// How many writes that was.
+    pub(crate) logged_writes: usize,
     /// What the evaluator and the state machine have asked of the store.
     pub(crate) cost: RefCell<Cost>,
     /// The loads that the next round ends.
@@ -137,6 +139,7 @@ impl Region {
             reads: Cell::new(0),
             applied_reads: 0,
             logged_bytes: 0,
+            logged_writes: 0,
             cost: RefCell::default(),
             cancelled: Vec::new(),
             form: Task::commands,
@@ -360,6 +363,10 @@ impl Region {
         self.machine.garbage_at().is_some()
     }
 
+    pub(crate) fn take_reloads(&mut self) -> u64 {
+        self.evaluator.take_reloads(self.partition)
+    }
+
     /// The evaluator forgets everything.
     pub(crate) fn restart(&mut self) {
         (self.changed, self.lagging) = (None, None);
@@ -461,6 +468,7 @@ impl Region {
             }
 
             self.logged_bytes = codec::size(&writes);
+            self.logged_writes = writes.len();
             self.apply(&Command::Write {
                 clock,
                 rules: RULES,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sterna_evaluator::Sizes;
 
 use crate::large::{NOW, fill};
-use crate::region::{Region, Regions, transaction, words};
+use crate::region::{Region, Regions, batch, shown, transaction, words};
 
 const MEMBERS: usize = 20_000;
 const BOARDS: usize = 12;
@@ -155,4 +155,71 @@ fn a_random_key_lists_few_names_and_may_be_any() {
     fill(&mut region, "MSET", "k# v", 5_000);
     let (_, reads) = reads(&mut region, "RANDOMKEY");
     assert!(reads < 40, "{reads}");
+}
+
+#[test]
+fn large_keys_that_are_used_in_turn_are_sometimes_in_the_cache_and_their_reloads_count() {
+    let mut regions = evicted_boards();
+    let turns = 5;
+
+    let mut loads = 0;
+    for board in (0..BOARDS).cycle().take(turns * BOARDS) {
+        let (reply, reads) = reads(&mut regions.a, &format!("ZRANK z{board} m10000"));
+        assert_eq!(reply, "10000");
+        loads += u64::from(reads > MEMBERS / 2);
+    }
+
+    // In the order of their last use, each would have been evicted before its next turn.
+    assert!(loads < (turns * BOARDS) as u64, "{loads}");
+    assert_eq!(regions.a.take_reloads(), loads);
+}
+
+#[test]
+fn a_small_database_is_listed_and_flushed_without_reading_a_large_one() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    fill(&mut region, "MSET", "k# v", MEMBERS);
+    for command in ["MSET a 1 b 2", "HSET h f v", "DEL b"] {
+        region.finish(NOW, &batch(3, command));
+    }
+
+    for (command, expected) in [
+        ("KEYS a", "a"),
+        ("SCAN 0 MATCH h", "0 h"),
+        ("FLUSHDB", "OK"),
+    ] {
+        region.reads.set(0);
+        let reply = region.finish(NOW, &batch(3, command));
+        assert_eq!(shown(command, &reply), expected);
+        assert!(
+            region.reads.get() < 200,
+            "{command}: {}",
+            region.reads.get()
+        );
+    }
+
+    assert_eq!(&region.finish(NOW, &batch(3, "DBSIZE"))[..], b":0\r\n");
+    assert_eq!(region.run(NOW, "DBSIZE"), "20000");
+    region.audited_size();
+}
+
+#[test]
+fn a_trim_of_half_of_a_large_key_is_one_record() {
+    let mut region = Region::new("us-east", Sizes::DEFAULT);
+    let padding = "x".repeat(300);
+    fill(&mut region, "RPUSH l", &format!("{padding}#"), 30_002);
+    fill(&mut region, "ZADD z", &format!("# {padding}#"), 30_002);
+
+    for command in ["LTRIM l 15001 -1", "ZREMRANGEBYRANK z 0 15000"] {
+        region.logged_bytes = 0;
+        region.run(NOW, command);
+        assert!(
+            region.logged_bytes < 2_000,
+            "{command}: {}",
+            region.logged_bytes
+        );
+    }
+
+    region.restart();
+    assert_eq!(region.run(NOW, "LINDEX l 0"), format!("{padding}15001"));
+    assert_eq!(region.run(NOW, "ZRANGE z 0 0"), format!("{padding}15001"));
 }

@@ -226,6 +226,12 @@ impl Progress {
         own.unwrap_or_default().max(self.floor)
     }
 
+    /// Whether it has passed every entry that `other` has.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let mut origins = other.origins.iter();
+        self.floor >= other.floor && origins.all(|(origin, id)| self.of(*origin) >= *id)
+    }
+
     /// Advances to include everything that `other` has delivered.
     pub(super) fn join(&mut self, other: &Self) {
         if other.last >= self.last {

@@ -21,8 +21,15 @@ async fn keys_are_listed_in_steps_and_counted_at_once() {
     server.fake.calls.lock().unwrap().clear();
     assert_eq!(client.call("DBSIZE").await, ":2|");
     assert_eq!(server.fake.calls.lock().unwrap().drain(..).count(), 1);
+
+    // The small database has an index, so its listing passes no key of the large one.
     assert_eq!(client.call("KEYS a*").await, "*1|$1|a|");
+    assert_eq!(server.fake.calls.lock().unwrap().drain(..).count(), 1);
+
+    assert_eq!(client.call("SELECT 0").await, "+OK|");
+    assert_eq!(client.call("KEYS k7").await, "*1|$2|k7|");
     assert_eq!(server.fake.calls.lock().unwrap().len(), 4);
+
     let info = client.call("INFO keyspace").await;
     let expected = "# Keyspace|db0:keys=3500,expires=0,avg_ttl=0|db3:keys=2,expires=1,avg_ttl=0||";
     assert!(info.ends_with(expected), "{info}");
