@@ -21,6 +21,8 @@ use super::{Plan, Protocol, Until, lag, redis};
 
 /// The time that workers have to connect before the first request is due.
 const LEAD: Duration = Duration::from_millis(50);
+/// All regions begin within this time.
+const STAGGER_MAX: Duration = Duration::from_millis(100);
 /// The end of an open loop that stops after a number of operations.
 const FAR: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -62,15 +64,16 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
         let (stop, access) = (Arc::clone(&stop), plan.access.clone());
         followers.spawn(async move { found.follow(&stop, &access).await });
     }
-    let regions: Vec<Arc<RegionRun>> = (plan.regions.iter())
-        .map(|nodes| {
+    let regions: Vec<Arc<RegionRun>> = (plan.regions.iter().enumerate())
+        .map(|(place, nodes)| {
             let prefix = escape(&plan.key_prefix);
             Arc::new(RegionRun {
                 path: format!("/v1/kv/{}/{prefix}", escape(&plan.keyspace)),
                 key_prefix: plan.key_prefix.clone(),
                 leaders: leaders.remove(&nodes.region),
                 arrivals: plan.rate.map(|rate| {
-                    let arrivals = Arrivals::new(start, rate, plan.growth);
+                    let delay = stagger(place, plan.regions.len(), rate);
+                    let arrivals = Arrivals::new(start + delay, rate, plan.growth);
                     Arc::new(arrivals.with_changes(&plan.rate_changes))
                 }),
                 measure_from,
@@ -138,6 +141,13 @@ pub(crate) async fn run(plan: &Plan, interrupt: impl Future<Output = ()>) -> Res
         series,
         unlogged,
     })
+}
+
+/// How much later the open loop of a region begins. Otherwise the requests of all regions would be due in the same microsecond, and
+/// nodes that share a machine would wait for each other.
+fn stagger(place: usize, regions: usize, rate: f64) -> Duration {
+    let interval = Duration::from_secs_f64(1.0 / rate).min(STAGGER_MAX);
+    interval.mul_f64(place as f64 / regions as f64)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
