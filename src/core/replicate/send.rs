@@ -69,8 +69,8 @@ pub(super) struct Stream {
     numbers: std::ops::Range<u64>,
     sent_at: Time,
     is_reading: bool,
-    /// Whether the last batch of a log has ended before that log did.
-    has_backlog: bool,
+    /// How many changes of its log the last batch has left behind.
+    changes_left: u64,
     /// The path is new, and the region's last status came by the old one.
     awaits_status: bool,
     /// What was read last. The kinds of work take turns.
@@ -324,7 +324,8 @@ impl Peer {
 
         let is_complete = part.is_none_or(|it| it.is_last());
         let sent_upto = if is_complete { page.upto } else { page.after };
-        self.stream.has_backlog = sent_upto < page.sender.applied.get(page.origin);
+        let log_end = page.sender.applied.get(page.origin);
+        self.stream.changes_left = log_end.saturating_sub(sent_upto);
 
         let mut outlines = log.sent_early.abridge(
             &mut page,
@@ -394,7 +395,8 @@ impl Replicator {
     /// Whether the last batch for a region had no room for all changes. [`Replicator::demand`] may underestimate the rest, because a small
     /// edit sends its whole value.
     pub(crate) fn has_backlog_for(&self, to: RegionId) -> bool {
-        self.peers.get(&to).is_some_and(|it| it.stream.has_backlog)
+        let peer = self.peers.get(&to);
+        peer.is_some_and(|it| it.stream.changes_left > 0)
     }
 
     /// The link to a region has room for a batch of this size. Returns what to read for it, and to pass to [`Replicator::on_read`].

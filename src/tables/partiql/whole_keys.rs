@@ -35,7 +35,8 @@ fn alternatives<'a>(node: &'a Node, schema: &KeySchema) -> Option<Vec<Given<'a>>
     match node {
         Node::And(_) => {
             let parts = conjuncts(node).into_iter();
-            parts.filter_map(|it| alternatives(it, schema)).reduce(both)
+            let parts = parts.filter_map(|it| alternatives(it, schema));
+            parts.reduce(|first, second| both(first, &second))
         }
         Node::Or(nodes) => nodes.iter().try_fold(Vec::new(), |mut all, node| {
             all.extend(alternatives(node, schema)?);
@@ -63,12 +64,12 @@ fn of_equality<'a>(operands: &'a [Operand], schema: &KeySchema) -> Option<Vec<Gi
 }
 
 /// Combines two conditions that hold together. It ignores the second unless that gives an attribute which the first leaves open.
-fn both<'a>(first: Vec<Given<'a>>, second: Vec<Given<'a>>) -> Vec<Given<'a>> {
+fn both<'a>(first: Vec<Given<'a>>, second: &[Given<'a>]) -> Vec<Given<'a>> {
     let gives = |all: &[Given<'_>]| {
         let partition = all.iter().all(|[partition, _]| partition.is_some());
         [partition, all.iter().all(|[_, sort]| sort.is_some())]
     };
-    let mut attributes = gives(&first).into_iter().zip(gives(&second));
+    let mut attributes = gives(&first).into_iter().zip(gives(second));
     let adds_attribute = attributes.any(|(by_first, by_second)| by_second && !by_first);
 
     if !adds_attribute || first.len() * second.len() > KEYS_MAX {
