@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares builds of Sterna in turns, and prints the median of each figure.
 
-Needs Linux, Python 3.15, and for the row `rates` redis-benchmark.
+Needs Linux, Python 3.15, for the row `rates` redis-benchmark, and for `regions` sterna-load.
 """
 
 import csv
@@ -15,6 +15,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from builds.regions import links, regions
 from harness.cli import make_parser, positive, program, run_main
 from harness.cluster import Cluster, Node
 from harness.report import Figure, number, print_table
@@ -99,7 +100,7 @@ def cpu_s_of(node: Node, lines: list[str]) -> float:
             return last_s - before_s
 
 
-ROWS = {row.__name__: row for row in (rates, commands, idle)}
+ROWS = {row.__name__: row for row in (rates, commands, idle, regions, links)}
 
 
 def main() -> bool:

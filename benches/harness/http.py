@@ -38,8 +38,11 @@ class HttpConnection:
         self.socket.close()
 
     def call(self, request: str, body: str = "", *headers: str) -> bytes:
+        return self.send(request, body.encode(), *headers)
+
+    def send(self, request: str, body: bytes, *headers: str) -> bytes:
         """Sends a request in one piece, and returns the body of its response."""
-        self.socket.sendall(encode_request(request, body.encode(), *headers))
+        self.socket.sendall(encode_request(request, body, *headers))
 
         status = int(self._line().split()[1])
         fields = dict(line.lower().split(b":", 1) for line in iter(self._line, b""))

@@ -11,6 +11,7 @@ from harness.waiting import wait
 from harness.workspace import HOST, Workspace, disk_bytes
 
 STOP_LIMIT_S = 300
+SYNCING = "--appendonly yes --appendfsync always"  # the options of a Redis that syncs each write
 # What a failing server can cause, unlike a mistake in a script.
 ERRORS = (OSError, RuntimeError, subprocess.SubprocessError)
 

@@ -1,17 +1,24 @@
 """Writes in three regions of three nodes: their latency, their lag and their highest rate."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 from harness.cluster import Cluster
+from harness.http import HttpConnection
+from harness.resp import Connection
+from harness.servers import SYNCING, Redis
 from harness.topologies import EXAMPLES, cluster_like
-from report.programs import Setup
+from harness.waiting import wait
+from harness.workspace import HOST, Workspace
+from report.programs import Setup, Throughput, version_of
 from report.results import Row
 
 RATE = 30  # writes a second in each region, which nine nodes on two processors take without queues
 CLIENTS = 90
 FULL_LOAD_S = 5
+GATHER_TRIES = 4
 SETTLE_S = 3  # until the leaders are where they belong
 
 
@@ -26,8 +33,42 @@ def regions(setup: Setup) -> Iterator[Row]:
         yield from map(lag, ordinary["lags"])
 
         yield latency("strong write", light_load(cluster, 4 * setup.scale, "-k strong"))
-        yield rate(setup, cluster, "over HTTP", "sterna", [node.http for node in cluster.members])
-        yield rate(setup, cluster, "with Redis clients", "resp", [node.port for node in cluster.members])
+        yield from rates(setup, cluster)
+
+    if program := setup.find("redis-server"):
+        yield nine_copies_of_redis(setup, program)
+
+
+def rates(setup: Setup, cluster: Cluster) -> Iterator[Row]:
+    http_ports = [node.http for node in cluster.members]
+    await_gathering(cluster, lambda: setup.load("sterna", "writes", http_ports, CLIENTS, seconds=2))
+    yield rate(setup, cluster, "over HTTP", "sterna", http_ports)
+
+    yield rate(setup, cluster, "with Redis clients", "resp", [node.port for node in cluster.members])
+
+    create_table(cluster)
+    yield rate(setup, cluster, "with DynamoDB clients", "tables", http_ports)
+
+
+def await_gathering(cluster: Cluster, load: Callable[[], object]) -> None:
+    """Leaders gather only under load, and not on a node that is too busy. Then the load is measured as it is."""
+    for _ in range(GATHER_TRIES):
+        load()
+        if all(len(set(node.get_json("/v1/leaders/default")["leaders"])) == 1 for node in cluster.members):
+            return
+
+
+def create_table(cluster: Cluster) -> None:
+    """The one to which `sterna-load` writes."""
+    key = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}]}
+    with HttpConnection(cluster.members[0].http) as connection:
+        connection.dynamodb("/", "CreateTable", {"TableName": "bench", "BillingMode": "PAY_PER_REQUEST", **key})
+
+    def has_table(port: int) -> bool:
+        with HttpConnection(port) as connection:
+            return "bench" in connection.dynamodb("/", "ListTables", {})["TableNames"]
+
+    cluster.wait("all nodes have the table", lambda: all(has_table(node.http) for node in cluster.members))
 
 
 def light_load(cluster: Cluster, seconds: float, options: str) -> Any:
@@ -60,8 +101,38 @@ def lag(pair: Any) -> Row:
 def rate(setup: Setup, cluster: Cluster, name: str, protocol: str, ports: list[int]) -> Row:
     before_s = cluster.cpu_s()
     writes = setup.load(protocol, "writes", ports, CLIENTS, FULL_LOAD_S)
-    backlog_s = cluster.wait("no region has a backlog", lambda: not any(node.metric("replication_backlog{") for node in cluster.members))
-    cpu_s = (cluster.cpu_s() - before_s) / (writes.per_second * setup.whole_seconds(FULL_LOAD_S))
+    backlog_s = await_regions(cluster)
+    return rate_row(setup, name, writes, cluster.cpu_s() - before_s, backlog_s)
 
+
+def await_regions(cluster: Cluster) -> float:
+    return cluster.wait("no region has a backlog", lambda: not any(node.metric("replication_backlog{") for node in cluster.members))
+
+
+def nine_copies_of_redis(setup: Setup, program: Path) -> Row:
+    """The least that nine synced copies cost: one server takes all writes, and waits for none of the others."""
+    with Workspace("report") as workspace:
+        primary = Redis(workspace, program, "primary", f"{SYNCING} --repl-diskless-sync-delay 0")
+        replicas = [Redis(workspace, program, f"replica-{number}", f"{SYNCING} --replicaof {HOST} {primary.port}") for number in range(8)]
+        servers = [primary, *replicas]
+        for server in servers:
+            server.start()
+
+        def replication(server: Redis) -> dict[str, str]:
+            with Connection(server.port) as connection:
+                return connection.info("replication")
+
+        wait("all replicas follow", lambda: all(replication(replica)["master_link_status"] == "up" for replica in replicas))
+
+        before_s = sum(server.cpu_s() for server in servers)
+        writes = setup.load("resp", "writes", [primary.port], CLIENTS, FULL_LOAD_S)
+        backlog_s = wait("all replicas are level", lambda: len({replication(server)["master_repl_offset"] for server in servers}) == 1)
+
+        cpu_s = sum(server.cpu_s() for server in servers) - before_s
+        return rate_row(setup, f"Redis {version_of(program)}, nine copies", writes, cpu_s, backlog_s)
+
+
+def rate_row(setup: Setup, name: str, writes: Throughput, cpu_s: float, backlog_s: float) -> Row:
+    count = writes.per_second * setup.whole_seconds(FULL_LOAD_S)
     figures = {"writes a second": writes.per_second, "p50, ms": writes.p50_ms, "p99, ms": writes.p99_ms}
-    return Row("rate", name, figures | {"CPU for each, µs": 1e6 * cpu_s, "backlog gone after, s": backlog_s})
+    return Row("rate", name, figures | {"CPU for each, µs": 1e6 * cpu_s / count, "backlog gone after, s": backlog_s})

@@ -27,6 +27,8 @@ type Stream = BufStream<TcpStream>;
 enum Server {
     /// Sterna, in HTTP
     Sterna,
+    /// Sterna, in the calls of DynamoDB. It only writes, to the table `bench` with the string key `id`
+    Tables,
     /// etcd, in gRPC, with linearizable reads
     Etcd,
     /// Any server that speaks the protocol of Redis
@@ -39,6 +41,8 @@ enum Workload {
     Fill,
     /// Write random keys
     Writes,
+    /// Write keys that do not exist yet
+    Inserts,
     /// Read random keys. They must exist
     Reads,
 }
@@ -115,7 +119,10 @@ impl Client {
         let mut bytes = [0; VALUE_BYTES];
 
         for (number, key) in (0..).zip(std::iter::from_fn(|| schedule.next_key())) {
-            let key = format!("bench-{key:06}");
+            let key = match schedule.arguments.workload {
+                Workload::Inserts => format!("bench-{:016x}", rng.u64(..)),
+                Workload::Fill | Workload::Writes | Workload::Reads => format!("bench-{key:06}"),
+            };
             // Values that compress would spare the servers most of their work for disks and links.
             let value = (schedule.arguments.workload != Workload::Reads).then(|| {
                 rng.fill(&mut bytes);
@@ -125,6 +132,7 @@ impl Client {
             let sent = Instant::now();
             let received = match self.server {
                 Server::Sterna => sterna::request(stream, &key, value).await?,
+                Server::Tables => sterna::put_item(stream, &key, value).await?,
                 Server::Etcd => etcd::request(stream, number, &key, value).await?,
                 Server::Resp => resp::request(stream, &key, value).await?,
             };
@@ -153,7 +161,7 @@ impl Schedule<'_> {
 
         match workload {
             Workload::Fill => (number < keys.get()).then_some(number),
-            Workload::Writes | Workload::Reads => {
+            Workload::Writes | Workload::Inserts | Workload::Reads => {
                 (self.began.elapsed().as_secs() < seconds).then(|| fastrand::u32(..keys.get()))
             }
         }
