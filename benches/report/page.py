@@ -14,7 +14,8 @@ CORNERS = {
     "rate": "full load",
     "failover": "fault",
     "catch-up": "catching up",
-    "etcd-writes": "writes",
+    "etcd-writes": "overwrites",
+    "etcd-inserts": "writes of new keys",
     "etcd-reads": "reads",
     "redis": "commands a second",
 }

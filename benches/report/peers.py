@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from harness.cluster import Cluster
 from harness.resp import Connection
-from harness.servers import Etcd, Kvrocks, Redis, Server
+from harness.servers import SYNCING, Etcd, Kvrocks, Redis, Server
 from harness.topologies import EXAMPLES, cluster_like
 from harness.workspace import HOST, Workspace
 from report.programs import Setup, output_of, version_of
@@ -17,7 +17,6 @@ FULL_LOAD_S = 3
 GATHER_TRIES = 10
 REDIS_KEYS = 100_000
 REDIS_CLIENTS = 50
-SYNCING = "--appendonly yes --appendfsync always"
 
 
 class TunedKvrocks(Kvrocks):
@@ -60,12 +59,12 @@ def three_nodes(setup: Setup, may_gather: bool) -> Iterator[Row]:
 
         name = f"Sterna, leaders {'gathered' if may_gather else 'spread'}"
         rows = writes_and_reads(setup, name, "sterna", cluster.members, ports)
-        writes = next(rows)
+        writes = [next(rows), next(rows)]
 
         # A node that gets too busy lets the leaders spread again.
         if leading_nodes(cluster) != wanted:
             raise RuntimeError(f"the leaders have moved while the writes of '{name}' were measured")
-        yield writes
+        yield from writes
         yield from rows
 
 
@@ -74,7 +73,7 @@ def leading_nodes(cluster: Cluster) -> int:
 
 
 def writes_and_reads(setup: Setup, name: str, protocol: str, servers: Sequence[Server], ports: list[int]) -> Iterator[Row]:
-    for workload in ("writes", "reads"):
+    for workload in ("writes", "inserts", "reads"):
         before_s = sum(server.cpu_s() for server in servers)
         many = setup.load(protocol, workload, ports, CLIENTS, FULL_LOAD_S)
         cpu_s = sum(server.cpu_s() for server in servers) - before_s

@@ -23,7 +23,7 @@ PICTURES = {
         Panel("Catching up on a link of 100 Mbit/s, Mbit/s of values", "catch-up", "Mbit/s of values"),
     ],
     "benchmarks.svg": [
-        Panel("Writes of 1 KiB a second, 64 clients", "etcd-writes", "a second"),
+        Panel("New keys of 1 KiB a second, 64 clients", "etcd-inserts", "a second"),
         Panel("Reads of 1 KiB a second, 64 clients", "etcd-reads", "a second"),
         Panel("SET of 100 bytes a second, 50 clients", "redis", "SET"),
         Panel("GET of 100 bytes a second, 50 clients", "redis", "GET"),

@@ -18,7 +18,7 @@ class Plan:
 
 
 SECTIONS = {
-    "regions": Plan(regions.regions, tools=(LOAD,)),
+    "regions": Plan(regions.regions, tools=(LOAD,), peers=("redis-server",)),
     "failover": Plan(failover.failover, peers=("etcd",)),
     "catch-up": Plan(catch_up.catch_up),
     "etcd": Plan(peers.etcd, tools=(LOAD,), peers=("etcd",)),
